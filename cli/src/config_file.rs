@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn converts_keys_to_flags() {
-        for (file, expect) in [
+        for (file, expected) in [
             ("", ""),
             ("# only a comment\n", ""),
             ("---\nname: s1\nmax-pods: 50\n", "--name=s1 --max-pods=50"),
@@ -263,7 +263,7 @@ mod tests {
             ("name: --no-agent", "--name=--no-agent"),
             (r#"{"name": "s1"}"#, "--name=s1"),
         ] {
-            assert_eq!(convert("skiff server", file).as_deref(), Ok(expect), "{file:?}");
+            assert_eq!(convert("skiff server", file).as_deref(), Ok(expected), "{file:?}");
         }
     }
 
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_line_and_the_fix() {
-        for (file, expect) in [
+        for (file, expected) in [
             ("name: s1\ndata_dir: /d", "line 2: data_dir: unknown key; the nearest valid one is `data-dir`"),
             ("tlsSan: a", "`tls-san`"),
             ("config: other.yaml", "unknown key"),
@@ -292,8 +292,9 @@ mod tests {
             ("--name s1", "expected lines such as"),
         ] {
             let error = convert("skiff server", file).unwrap_err();
-            assert!(error.contains(expect), "{file:?}: {error}");
+            assert!(error.contains(expected), "{file:?}: {error}");
         }
+
         assert!(!convert("skiff server", "token: Ksecret\nname: [").unwrap_err().contains("Ksecret"));
     }
 

@@ -128,6 +128,7 @@ mod tests {
         for (path, command) in visible(&command(), "skiff") {
             assert!(command.get_after_help().is_some(), "add an example of `{path}` to examples.txt");
         }
+
         for line in examples() {
             command().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
@@ -156,10 +157,12 @@ mod tests {
     #[test]
     fn commands_in_the_docs_have_known_names_and_flags() {
         use clap::error::ErrorKind::{InvalidSubcommand, UnknownArgument};
+
         let root = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         let folders = ["docs/tasks", "docs/tutorials"].map(|folder| std::fs::read_dir(root.join(folder)).unwrap());
         let pages = folders.into_iter().flatten().map(|entry| entry.unwrap().path()).chain([root.join("README.md")]);
         let mut checked = 0;
+
         for page in pages {
             let text = std::fs::read_to_string(&page).unwrap().replace("\\\n", " ");
             let blocks = text.split("```").skip(1).step_by(2).filter(|block| block.starts_with("console"));
@@ -172,6 +175,7 @@ mod tests {
                 checked += 1;
             }
         }
+
         assert!(checked > 20, "only {checked} commands were found");
     }
 
@@ -183,6 +187,7 @@ mod tests {
         let mut page =
             "# Commands and flags\n\nThis page is generated from the commands' help. `skiff COMMAND --help` prints more detail.\n"
                 .to_owned();
+
         for (path, command) in visible(&root, "skiff") {
             if path == "skiff" || !command.has_subcommands() {
                 let help = command.clone().render_help().to_string();
@@ -190,10 +195,12 @@ mod tests {
                 let _ = writeln!(page, "\n## {path}\n\n```text\n{}\n```", lines.join("\n"));
             }
         }
+
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
         if std::env::var_os("SKIFF_BLESS").is_some() {
             std::fs::write(path, &page).unwrap();
         }
+
         let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page);
         assert!(is_current, "docs/reference/commands.md is out of date; run `SKIFF_BLESS=1 cargo test -p skiff-cli`");
     }

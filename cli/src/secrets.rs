@@ -74,25 +74,26 @@ mod tests {
 
     #[test]
     fn splits_secrets_from_arguments() {
-        let check = |line: &str, expect: Option<(&str, &str)>| {
+        for (line, expected) in [
+            ("server --name s1", None),
+            ("agent --server a:1 --token Kx", Some(("agent --server a:1", "SKIFF_TOKEN:Kx"))),
+            ("agent --token=Kx --server a:1", Some(("agent --server a:1", "SKIFF_TOKEN:Kx"))),
+            (
+            "server --bootstrap-token a --bootstrap-token=b --token c",
+            Some(("server", "SKIFF_BOOTSTRAP_TOKENS:a,b SKIFF_TOKEN:c")),
+        ),
+            ("server --token-auth-file f", None),
+            ("install agent --token Kx", Some(("install agent", "SKIFF_TOKEN:Kx"))),
+            ("agent --token", None),
+            ("get --token x", None),
+        ] {
             let split = split_secrets(line.split(' ').map(OsString::from)).map(|(rest, secrets)| {
                 let text = |t: &OsString| t.to_string_lossy().into_owned();
                 let secrets: Vec<_> =
                     secrets.iter().map(|(variable, value)| format!("{variable}:{}", text(value))).collect();
                 (rest.iter().map(text).collect::<Vec<_>>().join(" "), secrets.join(" "))
             });
-            assert_eq!(split.as_ref().map(|(a, b)| (a.as_str(), b.as_str())), expect, "{line}");
-        };
-        check("server --name s1", None);
-        check("agent --server a:1 --token Kx", Some(("agent --server a:1", "SKIFF_TOKEN:Kx")));
-        check("agent --token=Kx --server a:1", Some(("agent --server a:1", "SKIFF_TOKEN:Kx")));
-        check(
-            "server --bootstrap-token a --bootstrap-token=b --token c",
-            Some(("server", "SKIFF_BOOTSTRAP_TOKENS:a,b SKIFF_TOKEN:c")),
-        );
-        check("server --token-auth-file f", None);
-        check("install agent --token Kx", Some(("install agent", "SKIFF_TOKEN:Kx")));
-        check("agent --token", None);
-        check("get --token x", None);
+            assert_eq!(split.as_ref().map(|(a, b)| (a.as_str(), b.as_str())), expected, "{line}");
+        }
     }
 }

@@ -243,10 +243,10 @@ mod tests {
 
     #[test]
     fn device_node_must_match_host_file() {
-        for (file_mode, is_given) in [(None, true), (Some(0o20666), true), (Some(0o600), false)] {
+        for (file_mode, is_accepted) in [(None, true), (Some(0o20666), true), (Some(0o600), false)] {
             assert_eq!(
                 DeviceNode { path: "/dev/null".into(), file_mode, ..DeviceNode::default() }.source().is_ok(),
-                is_given
+                is_accepted
             );
         }
     }
@@ -259,7 +259,8 @@ mod tests {
             (0, "{kind: x/g, devices: [{name: '3'}, {name: t, containerEdits: {mounts: [{type: tmpfs}]}}]}"),
             (0, "{kind: x/h, containerEdits: {hooks: [{path: bin/true}]}, devices: [{name: '0'}]}"),
         ].map(|(rank, text)| (rank, skiff_objects::yaml::from_str::<Spec>(text).unwrap()));
-        for (names, expect) in [
+
+        for (names, expected) in [
             ("x/g=0 x/g=1 x/g=0", r#"["all", "zero"]"#),
             ("x/g=2", r#"["newer"]"#),
             ("x/g=3", "in two files"),
@@ -267,9 +268,10 @@ mod tests {
             ("x/h=0", "not absolute"),
             ("x/g", "unresolvable"),
         ] {
-            let got = choose(&specs, &names.split(' ').map(String::from).collect::<Vec<_>>());
-            let got = format!("{:?}", got.map(|all| all.into_iter().flat_map(|one| one.env).collect::<Vec<_>>()));
-            assert!(got.contains(expect), "{names}: {got}");
+            let actual = choose(&specs, &names.split(' ').map(String::from).collect::<Vec<_>>());
+            let actual =
+                format!("{:?}", actual.map(|edits| edits.into_iter().flat_map(|edit| edit.env).collect::<Vec<_>>()));
+            assert!(actual.contains(expected), "{names}: {actual}");
         }
     }
 

@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn chooses_inherited_then_preferred_then_free_devices() {
         let ids = |letters: &str| letters.chars().map(String::from).collect::<BTreeSet<_>>();
-        let check = |held: &[(&str, bool, &str)], preferred: &str, expect: &str| {
+        let check = |held: &[(&str, bool, &str)], preferred: &str, expected: &str| {
             let holding = |&(pod, is_init, letters): &(&str, bool, &str)| DeviceAssignment {
                 holder: DeviceOwner { pod: pod.into(), container: String::new(), is_init },
                 resource: "r".into(),
@@ -102,8 +102,10 @@ mod tests {
                 pre_start: false,
             };
             let ledger = Ledger { holdings: held.iter().map(holding).collect(), ..Ledger::default() };
-            assert_eq!(ledger.candidates("own", "r", &ids("abcd")).choose(2, &ids(preferred)).concat(), expect);
+
+            assert_eq!(ledger.candidates("own", "r", &ids("abcd")).choose(2, &ids(preferred)).concat(), expected);
         };
+
         check(&[], "", "ab");
         check(&[], "dx", "da");
         check(&[("other", false, "a"), ("other", true, "b")], "ab", "cd");

@@ -108,11 +108,13 @@ mod tests {
             let status = json!({"reservedFor": [{"uid": "p"}], "allocation": {"devices": {"results": [{"driver": "d", "device": device}]}}});
             PreparedClaim::all(pod, "e", &json!({"metadata": {"uid": claim}, "status": status}))
         };
+
         assert!(record("stranger", "c", "a").is_err());
-        let there = record("p", "c", "a").unwrap();
+        let prepared = record("p", "c", "a").unwrap();
+
         for (claim, device, waits) in [("c", "a", false), ("c", "b", true), ("other", "a", true), ("other", "b", false)]
         {
-            assert_eq!(record("p", claim, device).unwrap()[0].waits_for(&there[0]), waits, "{claim} {device}");
+            assert_eq!(record("p", claim, device).unwrap()[0].waits_for(&prepared[0]), waits, "{claim} {device}");
         }
     }
 }

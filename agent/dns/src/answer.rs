@@ -205,18 +205,19 @@ mod tests {
 
     fn zone() -> Zone {
         let web = r#"{"metadata":{"name":"web","namespace":"d"},"spec":{"clusterIP":"10.43.0.9","ports":[{"name":"http","port":80}]}}"#;
-        let away = r#"{"metadata":{"name":"away","namespace":"d"},"spec":{"type":"ExternalName","externalName":"example.com"}}"#;
-        let many = r#"{"metadata":{"name":"many","namespace":"d"},"spec":{"clusterIP":"None"}}"#;
+        let external = r#"{"metadata":{"name":"away","namespace":"d"},"spec":{"type":"ExternalName","externalName":"example.com"}}"#;
+        let headless = r#"{"metadata":{"name":"many","namespace":"d"},"spec":{"clusterIP":"None"}}"#;
         let endpoints: Vec<String> = (0..200).map(|n| format!(r#"{{"addresses":["10.42.0.{n}"]}}"#)).collect();
         let slice = format!(
             r#"{{"metadata":{{"name":"m","namespace":"d","labels":{{"kubernetes.io/service-name":"many"}}}},"addressType":"IPv4","endpoints":[{}]}}"#,
             endpoints.join(",")
         );
         let mut zone = Zone::new("cluster.local", None);
-        for (name, service) in [("web", web), ("away", away), ("many", many)] {
+        for (name, service) in [("web", web), ("away", external), ("many", headless)] {
             let slices = [Arc::new(skiff_json::from_str(&slice).unwrap())];
             zone.set("d", name, Some(&skiff_json::from_str(service).unwrap()), &slices);
         }
+
         zone
     }
 
@@ -256,22 +257,23 @@ mod tests {
 
     #[test]
     fn long_udp_responses_are_truncated_and_rotated() {
-        let (one, two) = (
-            respond("many.d.svc.cluster.local.", RecordType::A, 0),
-            respond("many.d.svc.cluster.local.", RecordType::A, 1),
-        );
-        assert_ne!(one.answers[0], two.answers[0]);
-        assert_eq!(one.answers.len(), 200);
-        assert!(encode(&one, None).unwrap().len() > 1232);
-        let cut = Message::from_vec(&encode(&one, Some(512)).unwrap()).unwrap();
-        assert!(cut.metadata.truncation && cut.metadata.id == one.metadata.id);
-        assert_eq!(cut.answers, one.answers[..29]);
+        let first = respond("many.d.svc.cluster.local.", RecordType::A, 0);
+        let second = respond("many.d.svc.cluster.local.", RecordType::A, 1);
+
+        assert_ne!(first.answers[0], second.answers[0]);
+        assert_eq!(first.answers.len(), 200);
+        assert!(encode(&first, None).unwrap().len() > 1232);
+
+        let truncated = Message::from_vec(&encode(&first, Some(512)).unwrap()).unwrap();
+        assert!(truncated.metadata.truncation && truncated.metadata.id == first.metadata.id);
+        assert_eq!(truncated.answers, first.answers[..29]);
     }
 
     /// The agent serves all pods on the node, so no packet may crash it.
     #[test]
     fn malformed_packets_do_not_panic() {
         use rand::{RngExt, SeedableRng, rngs::StdRng};
+
         let zone = zone();
         let seeds = [
             question("web.d.svc.cluster.local.", RecordType::A),
@@ -280,6 +282,7 @@ mod tests {
             question("9.0.43.10.in-addr.arpa.", RecordType::PTR),
         ];
         let mut random = StdRng::seed_from_u64(53);
+
         for round in 0..60_000usize {
             let mut packet = seeds[round % seeds.len()].clone();
             match round % 3 {
@@ -292,12 +295,13 @@ mod tests {
                     packet[byte] = random.random();
                 }
             }
-            let most = udp_bytes(&packet);
-            assert!((UDP_BYTES_PLAIN..=UDP_BYTES_MAX).contains(&most));
+
+            let bytes_max = udp_bytes(&packet);
+            assert!((UDP_BYTES_PLAIN..=UDP_BYTES_MAX).contains(&bytes_max));
             match answer(&zone, &packet, round) {
                 Reply::Answer(message) | Reply::Chase { so_far: message, .. } => {
-                    if let Some(bytes) = encode(&message, Some(most)) {
-                        assert!(bytes.len() <= usize::from(most) || message.queries.len() > 1, "{packet:?}");
+                    if let Some(bytes) = encode(&message, Some(bytes_max)) {
+                        assert!(bytes.len() <= usize::from(bytes_max) || message.queries.len() > 1, "{packet:?}");
                     }
                 }
                 Reply::Forward => drop(failure(&packet, ResponseCode::ServFail)),
@@ -311,43 +315,51 @@ mod tests {
         let zone = zone();
         assert!(matches!(answer(&zone, &question("example.com.", RecordType::A), 0), Reply::Forward));
         assert!(matches!(answer(&zone, &question("away.d.svc.cluster.local.", RecordType::A), 0), Reply::Chase { .. }));
+
         for junk in [&[][..], &[1], &[0, 1, 0x80, 0], &[0xff; 40]] {
             assert!(matches!(answer(&zone, junk, 0), Reply::Ignore), "{junk:?}");
         }
-        let Reply::Answer(message) = answer(&zone, &[0, 7, 1, 0, 0, 1], 0) else { panic!("cut short") };
+
+        let Reply::Answer(message) = answer(&zone, &[0, 7, 1, 0, 0, 1], 0) else {
+            panic!("no response to a truncated query")
+        };
         assert_eq!((message.metadata.id, message.metadata.response_code), (7, ResponseCode::FormErr));
     }
 
     #[test]
     fn additional_records_are_dropped_without_truncation() {
-        let whole = respond("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
-        let most = encode(&whole, None).unwrap().len() as u16 - 1;
-        let cut = Message::from_vec(&encode(&whole, Some(most)).unwrap()).unwrap();
-        assert_eq!((cut.metadata.truncation, cut.answers.len(), cut.additionals.len()), (false, 1, 0));
+        let full = respond("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
+        let bytes_max = encode(&full, None).unwrap().len() as u16 - 1;
+        let truncated = Message::from_vec(&encode(&full, Some(bytes_max)).unwrap()).unwrap();
+
+        assert_eq!(
+            (truncated.metadata.truncation, truncated.answers.len(), truncated.additionals.len()),
+            (false, 1, 0)
+        );
     }
 
     #[test]
     fn oversized_tcp_response_is_truncated() {
         let mut huge = respond("many.d.svc.cluster.local.", RecordType::A, 0);
         huge.answers = vec![huge.answers[0].clone(); 5000];
-        let cut = Message::from_vec(&encode(&huge, None).unwrap()).unwrap();
-        assert!(cut.metadata.truncation && cut.answers.len() > 1000, "{}", cut.answers.len());
+        let truncated = Message::from_vec(&encode(&huge, None).unwrap()).unwrap();
+
+        assert!(truncated.metadata.truncation && truncated.answers.len() > 1000, "{}", truncated.answers.len());
     }
 
     #[test]
     fn edns_version_and_flags_are_honoured_and_transfers_refused() {
-        let check = |version: u8, kind: RecordType, expect: u16| {
-            let (mut query, mut edns) = (Message::from_vec(&question("cluster.local.", kind)).unwrap(), Edns::new());
+        for (version, kind, expected) in [(0, RecordType::SOA, 0), (1, RecordType::SOA, 16), (0, RecordType::AXFR, 5)] {
+            let mut query = Message::from_vec(&question("cluster.local.", kind)).unwrap();
+            let mut edns = Edns::new();
             edns.set_version(version).set_dnssec_ok(true);
             query.set_edns(edns);
             let Reply::Answer(reply) = answer(&zone(), &query.to_vec().unwrap(), 0) else { panic!("no answer") };
             let reply = Message::from_vec(&encode(&reply, None).unwrap()).unwrap();
-            assert_eq!(u16::from(reply.metadata.response_code), expect);
+
+            assert_eq!(u16::from(reply.metadata.response_code), expected);
             assert!(reply.edns.is_some_and(|edns| edns.version() == 0 && edns.flags().dnssec_ok));
-        };
-        check(0, RecordType::SOA, 0);
-        check(1, RecordType::SOA, 16);
-        check(0, RecordType::AXFR, 5);
+        }
     }
 
     #[test]
@@ -360,6 +372,7 @@ mod tests {
             zone.set("d", "alias", Some(&skiff_json::from_str(&alias).unwrap()), &[]);
             let query = question("alias.d.svc.cluster.local.", RecordType::AAAA);
             let Reply::Answer(reply) = answer(&zone, &query, 0) else { panic!("no answer") };
+
             assert_eq!((reply.metadata.response_code, reply.answers.len(), reply.authorities.len()), (code, 1, 1));
         }
     }

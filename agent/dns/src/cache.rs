@@ -96,16 +96,17 @@ mod tests {
         answer.add_answers(
             ttl.map(|ttl| Record::from_rdata(Name::root(), ttl, std::net::IpAddr::from([192, 0, 2, 1]).into())),
         );
-        let start = |minimum| RData::SOA(SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, minimum));
-        answer.add_authorities(negative_ttl.map(|minimum| Record::from_rdata(Name::root(), 900, start(minimum))));
+        let soa = |minimum| RData::SOA(SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, minimum));
+        answer.add_authorities(negative_ttl.map(|minimum| Record::from_rdata(Name::root(), 900, soa(minimum))));
         answer
     }
 
     #[test]
     fn cache_ttl_follows_records_and_soa() {
-        let check = |code, ttl, negative_ttl, expect| {
-            assert_eq!(cache_ttl_s(&answer(code, ttl, negative_ttl)), expect, "{code}")
+        let check = |code, ttl, negative_ttl, expected| {
+            assert_eq!(cache_ttl_s(&answer(code, ttl, negative_ttl)), expected, "{code}")
         };
+
         check(ResponseCode::NoError, Some(7), None, Some(7));
         check(ResponseCode::NoError, Some(86_400), None, Some(30));
         check(ResponseCode::NXDomain, None, Some(5), Some(5));
@@ -115,14 +116,20 @@ mod tests {
 
     #[test]
     fn entry_ages_prefetches_once_and_expires() {
-        let (mut cache, begun, yes) = (Cache::default(), Instant::now(), answer(ResponseCode::NoError, Some(10), None));
+        let mut cache = Cache::default();
+        let start_time = Instant::now();
+        let response = answer(ResponseCode::NoError, Some(10), None);
         let question = |kind: u16| Question::plain(&Name::root(), kind.into());
-        cache.put(question(1), &yes, begun);
-        let seen = [3, 8, 9, 10].map(|s| {
-            cache.get(&question(1), begun + Duration::from_secs(s)).map(|(found, again)| (found.answers[0].ttl, again))
+
+        cache.put(question(1), &response, start_time);
+        let hits = [3, 8, 9, 10].map(|s| {
+            cache
+                .get(&question(1), start_time + Duration::from_secs(s))
+                .map(|(found, should_prefetch)| (found.answers[0].ttl, should_prefetch))
         });
-        assert_eq!(seen, [Some((7, false)), Some((2, true)), Some((1, false)), None]);
-        (0..10_000).for_each(|kind| cache.put(question(kind), &yes, begun));
+        assert_eq!(hits, [Some((7, false)), Some((2, true)), Some((1, false)), None]);
+
+        (0..10_000).for_each(|kind| cache.put(question(kind), &response, start_time));
         assert!(cache.0.len() <= ENTRIES_MAX);
     }
 }

@@ -88,18 +88,23 @@ mod tests {
     #[tokio::test]
     async fn rejected_datagram_does_not_affect_batch() {
         for loopback in ["127.0.0.1:0", "[::1]:0"] {
-            let (one, other) = (UdpSocket::bind(loopback).await.unwrap(), UdpSocket::bind(loopback).await.unwrap());
-            let (from, to) = (one.local_addr().unwrap(), other.local_addr().unwrap());
-            let good: Vec<_> = (0..3 * BATCH_SIZE).map(|n| (vec![n as u8; n], to)).collect();
-            let mut all = good.clone();
+            let sender = UdpSocket::bind(loopback).await.unwrap();
+            let receiver = UdpSocket::bind(loopback).await.unwrap();
+            let from = sender.local_addr().unwrap();
+            let to = receiver.local_addr().unwrap();
+            let valid: Vec<_> = (0..3 * BATCH_SIZE).map(|n| (vec![n as u8; n], to)).collect();
+            let mut batch = valid.clone();
             // Port 0 is an invalid destination.
-            [0, 7].into_iter().for_each(|at| all.insert(at, (vec![1], SocketAddr::new(to.ip(), 0))));
-            send(&one, &all).await;
-            let (mut inbox, mut received) = (RecvBatch::default(), Vec::new());
-            while received.len() < good.len() {
-                received.extend(inbox.receive(&other).await.unwrap().map(|(bytes, by)| (bytes.to_vec(), by)));
+            [0, 7].into_iter().for_each(|index| batch.insert(index, (vec![1], SocketAddr::new(to.ip(), 0))));
+            send(&sender, &batch).await;
+            let mut inbox = RecvBatch::default();
+            let mut received = Vec::new();
+            while received.len() < valid.len() {
+                received
+                    .extend(inbox.receive(&receiver).await.unwrap().map(|(bytes, source)| (bytes.to_vec(), source)));
             }
-            assert_eq!(received, good.into_iter().map(|(bytes, _)| (bytes, from)).collect::<Vec<_>>());
+
+            assert_eq!(received, valid.into_iter().map(|(bytes, _)| (bytes, from)).collect::<Vec<_>>());
         }
     }
 }

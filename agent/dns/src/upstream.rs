@@ -123,11 +123,12 @@ mod tests {
 
     #[test]
     fn upstreams_come_from_resolv_conf_or_from_behind_the_stub() {
-        fn check(text: &str, behind_stub: &str, expect: &[&str]) {
-            let expect: Vec<SocketAddr> = expect.iter().map(|text| text.parse().unwrap()).collect();
+        fn check(text: &str, behind_stub: &str, expected: &[&str]) {
+            let expected: Vec<SocketAddr> = expected.iter().map(|text| text.parse().unwrap()).collect();
             let parse = |text| nameservers(text, Some(IpAddr::from([10, 43, 0, 10])));
-            assert_eq!(choose(parse(text), || parse(behind_stub)), expect, "{text}");
+            assert_eq!(choose(parse(text), || parse(behind_stub)), expected, "{text}");
         }
+
         check("nameserver 127.0.0.53\noptions edns0\n", "nameserver 192.0.2.9", &["192.0.2.9:53"]);
         check("nameserver 127.0.0.53", "", &["127.0.0.53:53"]);
         check("nameserver 127.0.0.1", "nameserver 192.0.2.9", &["127.0.0.1:53"]);

@@ -325,17 +325,19 @@ mod tests {
 
     #[test]
     fn names_are_completed_as_a_search_list_would() {
-        let check = |name: &str, kind: RecordType, expect: &str| {
+        let check = |name: &str, kind: RecordType, expected: &str| {
             let found = match zone().find(&fqdn(&format!("{name}.default.search.cluster.local")).unwrap(), kind) {
                 Lookup::Alias { targets, .. } => targets[0].to_ascii(),
                 other => format!("{other:?}"),
             };
-            assert_eq!(found, expect, "{name}");
+            assert_eq!(found, expected, "{name}");
         };
+
         for name in ["web", "web.default", "web.default.svc", "web.default.svc.cluster.local"] {
             check(name, RecordType::A, "web.default.svc.cluster.local.");
             check(name, RecordType::AAAA, "NoData");
         }
+
         check("_sql._tcp.db.data", RecordType::SRV, "_sql._tcp.db.data.svc.cluster.local.");
         check("example.com", RecordType::A, "example.com.");
         check("db", RecordType::A, "NoName");
@@ -360,6 +362,7 @@ mod tests {
         ] {
             put(&mut zone, service, &[]);
         }
+
         zone
     }
 
@@ -379,6 +382,7 @@ mod tests {
     fn kube_dns_service_overrides_builtin_record() {
         let mut zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
         let name = "kube-dns.kube-system.svc.cluster.local.";
+
         let mut check = |spec: &str, address: &str, port: &str| {
             let service = format!(r#"{{"metadata":{{"name":"kube-dns","namespace":"kube-system"}},"spec":{spec}}}"#);
             put(&mut zone, &service, &[]);
@@ -386,6 +390,7 @@ mod tests {
             assert_eq!(found(&zone, name, RecordType::SRV), port, "{spec}");
             assert_eq!(found(&zone, "10.0.43.10.in-addr.arpa.", RecordType::PTR), name, "{spec}");
         };
+
         check(r#"{"clusterIP":"10.43.0.10","ports":[{"port":5353}]}"#, "10.43.0.10", &format!("0 100 5353 {name}"));
         check(r#"{"clusterIP":"10.43.0.77"}"#, "10.43.0.77", "NoData");
         check(r#"{"clusterIP":"None"}"#, "10.43.0.10", &format!("0 100 53 {name}"));
@@ -396,20 +401,27 @@ mod tests {
     fn update_removes_old_records() {
         let before = zone();
         let mut zone = before.clone();
+
         let check = |zone: &Zone, address: &str, host: &str, reverse: &str| {
             assert_eq!(found(zone, "db.data.svc.cluster.local.", RecordType::A), address);
             assert_eq!(found(zone, "db-0.db.data.svc.cluster.local.", RecordType::A), host);
             assert_eq!(found(zone, "5.1.42.10.in-addr.arpa.", RecordType::PTR), reverse);
         };
-        let (db, other) = ("db-0.db.data.svc.cluster.local.", "db-0.db2.data.svc.cluster.local.");
+
+        let db = "db-0.db.data.svc.cluster.local.";
+        let other = "db-0.db2.data.svc.cluster.local.";
         check(&zone, "10.42.1.5, 10.42.1.6", "10.42.1.5", db);
+
         put(&mut zone, &DATABASE.replace(r#""db""#, r#""db2""#), &[DATABASE_SLICE]);
         check(&zone, "10.42.1.5, 10.42.1.6", "10.42.1.5", &format!("{db}, {other}"));
+
         put(&mut zone, DATABASE, &[]);
         check(&zone, "NoName", "NoName", other);
+
         put(&mut zone, DATABASE, &[DATABASE_SLICE]);
         zone.set("data", "db2", None, &[]);
         assert_eq!(zone, before);
+
         zone.set("data", "db", None, &[]);
         check(&zone, "NoName", "NoName", "OutOfZone");
         assert_eq!(found(&zone, "data.svc.cluster.local.", RecordType::A), "NoName");
@@ -418,23 +430,26 @@ mod tests {
     #[test]
     fn ipv6_addresses_have_records() {
         let mut zone = zone();
-        let six = DATABASE_SLICE.replace("IPv4", "IPv6").replace("10.42.1.", "fd42::");
-        put(&mut zone, DATABASE, &[DATABASE_SLICE, &six]);
+        let ipv6 = DATABASE_SLICE.replace("IPv4", "IPv6").replace("10.42.1.", "fd42::");
+        put(&mut zone, DATABASE, &[DATABASE_SLICE, &ipv6]);
         put(
             &mut zone,
             r#"{"metadata":{"name":"both","namespace":"d"},"spec":{"clusterIPs":["10.43.0.7","fd43::7"]}}"#,
             &[],
         );
-        let check = |name: &str, four: &str, six: &str| {
+
+        for (name, ipv4, ipv6) in [
+            ("both.d.svc", "10.43.0.7", "fd43::7"),
+            ("db.data.svc", "10.42.1.5, 10.42.1.6", "fd42::5, fd42::6"),
+            ("db-0.db.data.svc", "10.42.1.5", "fd42::5"),
+            ("fd42--6.db.data.svc", "NoData", "fd42::6"),
+            ("fd42--9.any.pod", "NoData", "fd42::9"),
+        ] {
             let both =
                 [RecordType::A, RecordType::AAAA].map(|kind| found(&zone, &format!("{name}.cluster.local."), kind));
-            assert_eq!(both, [four, six], "{name}");
-        };
-        check("both.d.svc", "10.43.0.7", "fd43::7");
-        check("db.data.svc", "10.42.1.5, 10.42.1.6", "fd42::5, fd42::6");
-        check("db-0.db.data.svc", "10.42.1.5", "fd42::5");
-        check("fd42--6.db.data.svc", "NoData", "fd42::6");
-        check("fd42--9.any.pod", "NoData", "fd42::9");
+            assert_eq!(both, [ipv4, ipv6], "{name}");
+        }
+
         let reverse = Name::from("fd43::7".parse::<IpAddr>().unwrap()).to_ascii();
         assert_eq!(found(&zone, &reverse, RecordType::PTR), "both.d.svc.cluster.local.");
         assert_eq!(found(&zone, &reverse[2..], RecordType::PTR), "OutOfZone");
@@ -443,6 +458,7 @@ mod tests {
     #[test]
     fn cname_chain_length_is_limited() {
         let mut zone = Zone::new("cluster.local", None);
+
         for n in 0..10_000 {
             let text = format!(
                 r#"{{"metadata":{{"name":"s{n}","namespace":"d"}},"spec":{{"type":"ExternalName","externalName":"s{}.d.svc.cluster.local"}}}}"#,
@@ -450,8 +466,10 @@ mod tests {
             );
             put(&mut zone, &text, &[]);
         }
+
         let find =
             |n: usize| zone.find(&Name::from_ascii(format!("s{n}.d.svc.cluster.local.")).unwrap(), RecordType::A);
+
         assert_eq!(find(0), Lookup::Loop);
         assert_eq!(find(10_000 - ALIASES_MAX - 1), Lookup::Loop);
         assert!(
@@ -462,10 +480,11 @@ mod tests {
     #[test]
     fn records_match_the_specification() {
         let zone = zone();
-        let check = |name: &str, kind: RecordType, expect: &str| {
-            assert_eq!(found(&zone, name, kind), expect, "{name} {kind}");
+        let check = |name: &str, kind: RecordType, expected: &str| {
+            assert_eq!(found(&zone, name, kind), expected, "{name} {kind}");
         };
         use RecordType::{A, AAAA, MX, PTR, SOA, SRV, TXT};
+
         check("web.default.svc.cluster.local.", A, "10.43.0.9");
         check("WEB.default.svc.Cluster.Local.", A, "10.43.0.9");
         check("web.default.svc.cluster.local.", AAAA, "NoData");
@@ -528,8 +547,9 @@ mod tests {
         let mut zone = zone();
         let slice = DATABASE_SLICE.replace("10.42.1.5", "10.42.1.8").replace(r#""hostname":"db-0","#, "");
         put(&mut zone, &DATABASE.replace("None", "10.43.0.5").replace(r#""db""#, r#""rw""#), &[&slice]);
-        let check = |name: &str, kind, expect: &str| assert_eq!(found(&zone, name, kind), expect, "{name}");
+        let check = |name: &str, kind, expected: &str| assert_eq!(found(&zone, name, kind), expected, "{name}");
         let name = "10-42-1-8.rw.data.svc.cluster.local.";
+
         check("rw.data.svc.cluster.local.", RecordType::A, "10.43.0.5");
         check(name, RecordType::A, "10.42.1.8");
         check(name, RecordType::AAAA, "NoData");
@@ -541,14 +561,16 @@ mod tests {
 
     #[test]
     fn endpoints_do_not_multiply_with_ports() {
-        let list = |one: fn(u16) -> String| (1..=1000).map(one).collect::<Vec<_>>().join(",");
+        let list = |entry: fn(u16) -> String| (1..=1000).map(entry).collect::<Vec<_>>().join(",");
         let ports = list(|n| format!(r#"{{"name":"p{n}","port":{n}}}"#));
         let endpoints = list(|n| format!(r#"{{"addresses":["fd42::{n}"]}}"#));
         let slice = format!(r#"{{"metadata":{{}},"addressType":"IPv6","ports":[{ports}],"endpoints":[{endpoints}]}}"#);
         let mut zone = zone();
+
         put(&mut zone, DATABASE, &[&slice]);
         let count =
             |name: &str| found(&zone, &format!("{name}.data.svc.cluster.local."), RecordType::SRV).split(',').count();
+
         assert_eq!([count("db"), count("_p7._tcp.db")], [RECORDS_MAX, 1000]);
     }
 }

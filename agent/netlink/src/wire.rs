@@ -169,10 +169,12 @@ mod tests {
             inner.number(3, 9).attr(4, &[5]);
         });
         let bytes = message.finish(11).to_vec();
-        let got: Vec<_> = messages(&bytes).collect();
-        assert_eq!((got.len(), got[0].kind, got[0].sequence), (1, 7, 11));
-        let body = &got[0].payload[4..];
+        let actual: Vec<_> = messages(&bytes).collect();
+
+        assert_eq!((actual.len(), actual[0].kind, actual[0].sequence), (1, 7, 11));
+        let body = &actual[0].payload[4..];
         assert_eq!(text(find(body, 1).unwrap()), "ab");
+
         let inner = find(body, 2).unwrap();
         assert_eq!(number(find(inner, 3).unwrap()), Some(9));
         assert_eq!(find(inner, 4), Some(&[5][..]));

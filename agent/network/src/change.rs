@@ -243,6 +243,7 @@ mod tests {
                 ServicePort { cluster_ips: vec![IpAddr::from([10, 43, 0, n])], inside, ..ServicePort::default() },
             );
         }
+
         state
     }
 
@@ -254,8 +255,10 @@ mod tests {
             change(&mut batch, from, to);
             batch.len()
         };
-        let (all, one_changed, one_less) =
-            (program(&state(200, None)), program(&state(200, Some(7))), program(&state(199, None)));
+
+        let all = program(&state(200, None));
+        let one_changed = program(&state(200, Some(7)));
+        let one_less = program(&state(199, None));
         assert_eq!(cost(&all, &all), 0);
         assert_eq!(cost(&all, &one_changed), 2, "delete one endpoint, add the other");
         assert_eq!(cost(&all, &one_less), 2, "delete the address and its endpoint");

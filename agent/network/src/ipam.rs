@@ -63,25 +63,28 @@ mod tests {
     #[test]
     fn allocates_round_robin() {
         let mut pool = AddressPool::new("10.42.1.0/29".parse().unwrap());
-        let at = |n| IpAddr::from([10, 42, 1, n]);
+        let address = |n| IpAddr::from([10, 42, 1, n]);
+
         assert_eq!(pool.capacity(), 5);
-        assert!(pool.adopt(at(3)) && !pool.adopt(at(3)) && !pool.adopt(IpAddr::from([10, 42, 2, 3])));
-        assert_eq!([pool.allocate(), pool.allocate()], [Some(at(2)), Some(at(4))]);
-        pool.free(at(2));
+        assert!(pool.adopt(address(3)) && !pool.adopt(address(3)) && !pool.adopt(IpAddr::from([10, 42, 2, 3])));
+        assert_eq!([pool.allocate(), pool.allocate()], [Some(address(2)), Some(address(4))]);
+
+        pool.free(address(2));
         assert_eq!(
             [pool.allocate(), pool.allocate(), pool.allocate(), pool.allocate()],
-            [Some(at(5)), Some(at(6)), Some(at(2)), None]
+            [Some(address(5)), Some(address(6)), Some(address(2)), None]
         );
-        pool.free(at(6));
-        assert_eq!(pool.allocate(), Some(at(6)));
+
+        pool.free(address(6));
+        assert_eq!(pool.allocate(), Some(address(6)));
     }
 
     #[test]
     fn tiny_ranges_hold_nothing_and_do_not_panic() {
         for range in ["10.42.1.0/30", "10.42.1.0/31", "10.42.1.1/32"] {
             let mut pool = AddressPool::new(range.parse().unwrap());
-            let got: Vec<_> = std::iter::from_fn(|| pool.allocate()).take(9).collect();
-            assert!(got.len() <= 1, "{range}: {got:?}");
+            let allocated: Vec<_> = std::iter::from_fn(|| pool.allocate()).take(9).collect();
+            assert!(allocated.len() <= 1, "{range}: {allocated:?}");
         }
     }
 }

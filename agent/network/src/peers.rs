@@ -187,13 +187,16 @@ mod tests {
     fn on_link_node_uses_direct_route() {
         let cidrs = |text: &str| Cidr::of_each_family(text).unwrap();
         let ips = |text: &str| text.split(',').map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
-        let check = |overlay, own: &str, (node_ips, pod_cidrs): (&str, &str), expect: &str| {
+
+        let check = |overlay, own: &str, (node_ips, pod_cidrs): (&str, &str), expected: &str| {
             let ranges = cidrs("10.42.1.0/24,fd42:1::/64").into_iter().map(|pods| Ranges {
                 pods,
                 cluster: pods,
                 services: pods,
             });
-            let (node, ranges, state_dir) = ("a1".into(), ranges.collect(), "/nowhere".into());
+            let node = "a1".into();
+            let ranges = ranges.collect();
+            let state_dir = "/nowhere".into();
             let config = Config {
                 node,
                 ranges,
@@ -208,29 +211,34 @@ mod tests {
             let uplinks: Vec<_> =
                 ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
             let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), key: None };
-            let word = |peer_path| match peer_path {
+            let describe = |peer_path| match peer_path {
                 PeerPath::Direct { node_ip, .. } => format!("by {node_ip}"),
                 PeerPath::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
                 PeerPath::Encrypted { node_ip } => format!("encrypted to {node_ip}"),
             };
+
             assert_eq!(
-                desired_paths(&config, &uplinks, &[peer]).into_values().map(word).collect::<Vec<_>>().join(", "),
-                expect
+                desired_paths(&config, &uplinks, &[peer]).into_values().map(describe).collect::<Vec<_>>().join(", "),
+                expected
             );
         };
-        let (own, four, both) = ("172.31.0.1,fd31::1", "10.42.2.0/24", "10.42.2.0/24,fd42:2::/64");
-        check(Overlay::Auto, own, ("172.31.0.2", four), "by 172.31.0.2");
-        check(Overlay::Auto, own, ("192.168.7.7", four), "tunnel to 192.168.7.7");
-        check(Overlay::Vxlan, own, ("172.31.0.2", four), "tunnel to 172.31.0.2");
-        check(Overlay::Auto, own, ("172.31.0.2,fd31::2", both), "by 172.31.0.2, by fd31::2");
-        check(Overlay::Auto, own, ("172.31.0.2", both), "by 172.31.0.2, tunnel to 172.31.0.2");
-        check(Overlay::Auto, "fd31::1", ("fd99::2,172.31.0.2", both), "tunnel to fd99::2, tunnel to fd99::2");
-        check(Overlay::Wireguard, own, ("172.31.0.2", four), "encrypted to 172.31.0.2");
-        check(Overlay::None, own, ("172.31.0.2", four), "");
+
+        let own = "172.31.0.1,fd31::1";
+        let ipv4_only = "10.42.2.0/24";
+        let dual_stack = "10.42.2.0/24,fd42:2::/64";
+        check(Overlay::Auto, own, ("172.31.0.2", ipv4_only), "by 172.31.0.2");
+        check(Overlay::Auto, own, ("192.168.7.7", ipv4_only), "tunnel to 192.168.7.7");
+        check(Overlay::Vxlan, own, ("172.31.0.2", ipv4_only), "tunnel to 172.31.0.2");
+        check(Overlay::Auto, own, ("172.31.0.2,fd31::2", dual_stack), "by 172.31.0.2, by fd31::2");
+        check(Overlay::Auto, own, ("172.31.0.2", dual_stack), "by 172.31.0.2, tunnel to 172.31.0.2");
+        check(Overlay::Auto, "fd31::1", ("fd99::2,172.31.0.2", dual_stack), "tunnel to fd99::2, tunnel to fd99::2");
+        check(Overlay::Wireguard, own, ("172.31.0.2", ipv4_only), "encrypted to 172.31.0.2");
+        check(Overlay::None, own, ("172.31.0.2", ipv4_only), "");
         assert_ne!(tunnel_mac(cidrs("fd00:42:0:1::/64")[0]), tunnel_mac(cidrs("fd00:43::/64")[0]));
+
         // Another family first; this node's own address; its own pods.
-        check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", both), "");
-        check(Overlay::Auto, own, ("172.31.0.1", four), "");
+        check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", dual_stack), "");
+        check(Overlay::Auto, own, ("172.31.0.1", ipv4_only), "");
         check(Overlay::Auto, own, ("172.31.0.9", "10.42.0.0/16"), "");
     }
 }

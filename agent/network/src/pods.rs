@@ -195,8 +195,10 @@ mod tests {
             up: true,
             tunnel_source: None,
         };
+
         let ips = vec![IpAddr::from([10, 42, 0, 9]), "fd42::9".parse().unwrap()];
         assert_eq!(parse_label(&link(&label("u-1", &ips))), Some(("u-1".to_owned(), ips)));
+
         for other in ["", "skiff-pod", "skiff-pod u", "skiff-pod u x", "other u 10.42.0.9"] {
             assert_eq!(parse_label(&link(other)), None);
         }

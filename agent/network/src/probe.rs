@@ -268,9 +268,9 @@ mod tests {
 
     #[test]
     fn finds_exact_path_mtu() {
-        for most in [576, 1450, 9000] {
-            for mtu in 576..=most {
-                assert_eq!(search_mtu(576, most, |sizes| sizes.iter().copied().find(|size| *size <= mtu)), mtu);
+        for mtu_max in [576, 1450, 9000] {
+            for mtu in 576..=mtu_max {
+                assert_eq!(search_mtu(576, mtu_max, |sizes| sizes.iter().copied().find(|size| *size <= mtu)), mtu);
             }
         }
     }
@@ -278,20 +278,24 @@ mod tests {
     #[test]
     fn diagnoses_fault_from_responses() {
         let node_ip = IpAddr::from([192, 0, 2, 1]);
-        let (direct, tunnel) = (PeerPath::Direct { node_ip, device: 1 }, PeerPath::Tunnel { node_ip, mac: [0; 6] });
-        let check = |passes: &str, path: PeerPath, expect: &str| {
+        let direct = PeerPath::Direct { node_ip, device: 1 };
+        let tunnel = PeerPath::Tunnel { node_ip, mac: [0; 6] };
+
+        for (passes, path, expected) in [
+            ("machine small large tcp udp", direct, "well"),
+            ("", tunnel, "even from the machine at 192.0.2.1"),
+            ("machine", tunnel, "UDP port 4789"),
+            ("machine", direct, "--overlay vxlan"),
+            ("machine tcp", direct, "allow ICMP"),
+            ("machine small tcp udp", tunnel, "1450 bytes are lost"),
+            ("machine small large tcp", direct, "UDP does not"),
+            ("machine small large", tunnel, "ethtool"),
+        ] {
             let [machine, small, large, tcp, udp] =
-                ["machine", "small", "large", "tcp", "udp"].map(|word| passes.contains(word));
-            let said = fault(ProbeResponses { machine, small, large, tcp, udp }, path, 1450).unwrap_or("well".into());
-            assert!(said.contains(expect), "{passes}: {said}");
-        };
-        check("machine small large tcp udp", direct, "well");
-        check("", tunnel, "even from the machine at 192.0.2.1");
-        check("machine", tunnel, "UDP port 4789");
-        check("machine", direct, "--overlay vxlan");
-        check("machine tcp", direct, "allow ICMP");
-        check("machine small tcp udp", tunnel, "1450 bytes are lost");
-        check("machine small large tcp", direct, "UDP does not");
-        check("machine small large", tunnel, "ethtool");
+                ["machine", "small", "large", "tcp", "udp"].map(|probe| passes.contains(probe));
+            let diagnosis =
+                fault(ProbeResponses { machine, small, large, tcp, udp }, path, 1450).unwrap_or("well".into());
+            assert!(diagnosis.contains(expected), "{passes}: {diagnosis}");
+        }
     }
 }

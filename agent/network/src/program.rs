@@ -400,6 +400,7 @@ mod tests {
     fn an_external_address_never_shadows_a_cluster_address() {
         let victim = IpAddr::from([10, 43, 0, 1]);
         let mut ports = [port("s0", IpAddr::from([10, 43, 0, 0])), port("s1", victim)];
+
         // The Service that sorts first claims the other's cluster IP.
         ports[0].1.external_ips = vec![victim];
         assert_eq!(winning_chain(ports, (SERVICE_IPS, address_key(victim, Protocol::Tcp, 80))), "svc/d/s1/tcp/80");
@@ -407,12 +408,15 @@ mod tests {
 
     #[test]
     fn load_balancer_checks_source_ranges_first() {
-        let (balancer, range) = (IpAddr::from([192, 0, 2, 1]), "198.51.100.0/24".parse().unwrap());
-        let check = |allowed: Option<Vec<Cidr>>, expect: &str| {
+        let balancer = IpAddr::from([192, 0, 2, 1]);
+        let range = "198.51.100.0/24".parse().unwrap();
+
+        let check = |allowed: Option<Vec<Cidr>>, expected: &str| {
             let mut ports = [0, 1].map(|n| port(&format!("s{n}"), IpAddr::from([10, 43, 0, n])));
             (ports[0].1.balancer_ips, ports[0].1.allowed) = (vec![balancer], allowed);
-            assert_eq!(winning_chain(ports, (SERVICE_IPS, address_key(balancer, Protocol::Tcp, 80))), expect);
+            assert_eq!(winning_chain(ports, (SERVICE_IPS, address_key(balancer, Protocol::Tcp, 80))), expected);
         };
+
         check(None, "ext/d/s0/tcp/80");
         check(Some(vec![range]), "from/d/s0/tcp/80");
         check(Some(vec![]), "from/d/s0/tcp/80");

@@ -73,34 +73,39 @@ mod tests {
     #[test]
     fn detects_other_network_on_host() {
         let cidr = |text: &str| text.parse::<Cidr>().unwrap();
-        let check = |to: &str, protocol: u8, expect: bool| {
-            let routes = [Route::direct(cidr(to), 1, protocol)];
-            assert_eq!(has_other(cidr("10.46.0.0/16"), cidr("10.47.0.0/24"), &routes), expect, "{to}");
-        };
-        check("10.42.3.0/24", PROTOCOL, true);
-        check("10.42.3.0/24", 2, false);
-        check("10.46.0.7/32", PROTOCOL, false);
-        check("10.47.0.0/24", PROTOCOL, false);
+
+        for (destination, protocol, expected) in [
+            ("10.42.3.0/24", PROTOCOL, true),
+            ("10.42.3.0/24", 2, false),
+            ("10.46.0.7/32", PROTOCOL, false),
+            ("10.47.0.0/24", PROTOCOL, false),
+        ] {
+            let routes = [Route::direct(cidr(destination), 1, protocol)];
+            assert_eq!(has_other(cidr("10.46.0.0/16"), cidr("10.47.0.0/24"), &routes), expected, "{destination}");
+        }
     }
 
     #[test]
     fn rejects_range_overlapping_host_route() {
         let cidr = |text: &str| text.parse::<Cidr>().unwrap();
-        let check = |to: &str, protocol: u8, expect: bool| {
-            let routes = [Route::direct(cidr(to), 1, protocol)];
-            let said = check_host(cidr("10.42.0.0/16"), cidr("10.43.0.0/16"), &routes);
-            assert_eq!(said.is_ok(), expect, "{to}: {said:?}");
-        };
         let kernel = 2;
-        check("0.0.0.0/0", kernel, true);
-        check("192.168.1.0/24", kernel, true);
-        check("10.42.7.0/24", kernel, false);
-        check("10.0.0.0/8", kernel, true);
-        check("0.0.0.0/1", kernel, true);
-        check("10.42.0.0/15", kernel, true);
-        check("10.43.0.0/16", kernel, false);
-        check("10.42.7.0/24", PROTOCOL, true);
-        check("10.42.0.5/32", kernel, true);
+
+        for (destination, protocol, expected) in [
+            ("0.0.0.0/0", kernel, true),
+            ("192.168.1.0/24", kernel, true),
+            ("10.42.7.0/24", kernel, false),
+            ("10.0.0.0/8", kernel, true),
+            ("0.0.0.0/1", kernel, true),
+            ("10.42.0.0/15", kernel, true),
+            ("10.43.0.0/16", kernel, false),
+            ("10.42.7.0/24", PROTOCOL, true),
+            ("10.42.0.5/32", kernel, true),
+        ] {
+            let routes = [Route::direct(cidr(destination), 1, protocol)];
+            let result = check_host(cidr("10.42.0.0/16"), cidr("10.43.0.0/16"), &routes);
+            assert_eq!(result.is_ok(), expected, "{destination}: {result:?}");
+        }
+
         assert!(check_disjoint(cidr("10.42.0.0/16"), cidr("10.42.128.0/17")).is_err());
     }
 }

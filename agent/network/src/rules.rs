@@ -546,17 +546,17 @@ mod tests {
         Arc::new(skiff_json::from_str(&text).unwrap())
     }
 
-    fn one(spec: &str, endpoints: &str) -> Option<ServicePort> {
+    fn service_port(spec: &str, endpoints: &str) -> Option<ServicePort> {
         let service = service(&format!(
             r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"name":"http","port":80,"nodePort":30080}}]{spec}}}}}"#
         ));
-        let decided = ports(
+        let service_ports = ports(
             &service,
             &[slice(endpoints)],
             &LocalNode { zone: Some("z".into()), ..LocalNode::node("n1") },
             &ProtectedAddresses::default(),
         );
-        decided.into_iter().next().map(|(_, port)| port)
+        service_ports.into_iter().next().map(|(_, port)| port)
     }
 
     fn ips(choice: &EndpointSet) -> Vec<String> {
@@ -572,12 +572,13 @@ mod tests {
     #[test]
     fn endpoints_are_chosen_by_readiness_and_policy() {
         fn check(spec: &str, endpoints: &[&str], inside: &[&str], outside: &[&str]) {
-            let got = one(spec, &endpoints.join(",")).unwrap();
+            let actual = service_port(spec, &endpoints.join(",")).unwrap();
             assert_eq!(
-                (ips(&got.inside), ips(&got.outside)),
+                (ips(&actual.inside), ips(&actual.outside)),
                 (inside.iter().map(|s| s.to_string()).collect(), outside.iter().map(|s| s.to_string()).collect())
             );
         }
+
         check(
             "",
             &[A, B, UNREADY, LEAVING],
@@ -599,10 +600,13 @@ mod tests {
     fn traffic_distribution_prefers_near_endpoints() {
         const NEAR: &str = r#"{"addresses":["10.42.3.2"],"nodeName":"n3","zone":"z"}"#;
         const SIX: &str = r#"{"addresses":["fd42::2"],"nodeName":"n2"}"#;
-        let check = |wish: &str, endpoints: &[&str], expect: &str| {
-            let got = one(&format!(r#","trafficDistribution":"{wish}""#), &endpoints.join(",")).unwrap();
-            assert_eq!(ips(&got.inside).join(" ").replace(":8080", ""), expect, "{wish}");
+
+        let check = |distribution: &str, endpoints: &[&str], expected: &str| {
+            let actual =
+                service_port(&format!(r#","trafficDistribution":"{distribution}""#), &endpoints.join(",")).unwrap();
+            assert_eq!(ips(&actual.inside).join(" ").replace(":8080", ""), expected, "{distribution}");
         };
+
         check("PreferSameNode", &[A, B, NEAR], "10.42.1.2");
         check("PreferSameNode", &[UNREADY, B, NEAR], "10.42.3.2");
         check("PreferSameZone", &[A, B, NEAR], "10.42.1.2 10.42.3.2");
@@ -612,14 +616,15 @@ mod tests {
 
     #[test]
     fn affinity_falls_back_to_hash_for_large_services() {
-        let sticky = |endpoints| one(r#","sessionAffinity":"ClientIP""#, &vec![A; endpoints].join(",")).unwrap().sticky;
+        let sticky =
+            |endpoints| service_port(r#","sessionAffinity":"ClientIP""#, &vec![A; endpoints].join(",")).unwrap().sticky;
         assert_eq!([256, 257].map(sticky), [Some(10_800), Some(0)]);
     }
 
     #[test]
     fn rejects_without_endpoints_and_drops_without_local_ones() {
-        assert!(!one("", UNREADY).unwrap().inside.has_remote_endpoints);
-        let retained = one(r#","externalTrafficPolicy":"Local""#, B).unwrap();
+        assert!(!service_port("", UNREADY).unwrap().inside.has_remote_endpoints);
+        let retained = service_port(r#","externalTrafficPolicy":"Local""#, B).unwrap();
         assert!(
             retained.outside.has_remote_endpoints
                 && retained.preserve_client_ip
@@ -636,7 +641,20 @@ mod tests {
             others: [IpAddr::from([192, 0, 2, 2])].into(),
             assigned: [(8, "d"), (9, "e")].map(|(n, owner)| ([192, 0, 2, n].into(), [owner.into()].into())).into(),
         };
-        let check = |ip: &str, named: bool, given: bool| {
+
+        for (ip, via_spec, via_status) in [
+            ("198.51.100.7", true, true),
+            ("192.0.2.8", true, true),
+            ("192.0.2.9", false, true),
+            ("10.43.0.1", false, false),
+            ("10.43.0.10", false, false),
+            ("10.42.1.5", false, false),
+            ("192.0.2.1", false, true),
+            ("192.0.2.2", false, false),
+            ("127.0.0.1", false, false),
+            ("0.0.0.0", false, false),
+            ("224.0.0.1", false, false),
+        ] {
             let service = |spec: &str, status: &str| {
                 let text = format!(
                     r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}]{spec}}}{status}}}"#
@@ -646,48 +664,47 @@ mod tests {
             };
             let by_spec = service(&format!(r#","externalIPs":["{ip}"]"#), "");
             let by_status = service("", &format!(r#","status":{{"loadBalancer":{{"ingress":[{{"ip":"{ip}"}}]}}}}"#));
-            assert_eq!((by_spec, by_status), (named, given), "{ip}");
-        };
-        check("198.51.100.7", true, true);
-        check("192.0.2.8", true, true);
-        check("192.0.2.9", false, true);
-        check("10.43.0.1", false, false);
-        check("10.43.0.10", false, false);
-        check("10.42.1.5", false, false);
-        check("192.0.2.1", false, true);
-        check("192.0.2.2", false, false);
-        check("127.0.0.1", false, false);
-        check("0.0.0.0", false, false);
-        check("224.0.0.1", false, false);
+
+            assert_eq!((by_spec, by_status), (via_spec, via_status), "{ip}");
+        }
     }
 
     #[test]
     fn load_balancer_forwards_only_listed_ports() {
-        let check = |ports: &str, expect: bool| {
+        for (ports, expected) in [
+            ("", true),
+            (r#","ports":[]"#, true),
+            (r#","ipMode":"Proxy""#, false),
+            (r#","ports":[{"port":80,"protocol":"TCP"}]"#, true),
+            (r#","ports":[{"port":80,"protocol":"UDP"},{"port":81,"protocol":"TCP"}]"#, false),
+            (r#","ports":[{"port":80,"protocol":"TCP","error":"example.com/Taken"}]"#, false),
+        ] {
             let text = format!(
                 r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}],"loadBalancerSourceRanges":["198.51.100.0/24"]}},
                    "status":{{"loadBalancer":{{"ingress":[{{"ip":"192.0.2.1"{ports}}}]}}}}}}"#
             );
             let port =
                 self::ports(&service(&text), &[], &LocalNode::node("n1"), &ProtectedAddresses::default()).remove(0).1;
-            assert_eq!((port.balancer_ips.len() == 1, port.allowed.map(|all| all.len())), (expect, Some(1)), "{ports}");
-        };
-        check("", true);
-        check(r#","ports":[]"#, true);
-        check(r#","ipMode":"Proxy""#, false);
-        check(r#","ports":[{"port":80,"protocol":"TCP"}]"#, true);
-        check(r#","ports":[{"port":80,"protocol":"UDP"},{"port":81,"protocol":"TCP"}]"#, false);
-        check(r#","ports":[{"port":80,"protocol":"TCP","error":"example.com/Taken"}]"#, false);
+
+            assert_eq!(
+                (port.balancer_ips.len() == 1, port.allowed.map(|all| all.len())),
+                (expected, Some(1)),
+                "{ports}"
+            );
+        }
     }
 
     #[test]
     fn load_balancer_allows_only_source_ranges() {
-        let check = |ranges: &str, expect: Option<&[&str]>| {
-            let port =
-                one(&format!(r#","loadBalancerSourceRanges":{ranges}"#), A).unwrap().of_family(Family::Ipv4).unwrap();
+        let check = |ranges: &str, expected: Option<&[&str]>| {
+            let port = service_port(&format!(r#","loadBalancerSourceRanges":{ranges}"#), A)
+                .unwrap()
+                .of_family(Family::Ipv4)
+                .unwrap();
             let allowed = port.allowed.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
-            assert_eq!(allowed, expect.map(|all| all.iter().map(ToString::to_string).collect()), "{ranges}");
+            assert_eq!(allowed, expected.map(|all| all.iter().map(ToString::to_string).collect()), "{ranges}");
         };
+
         check("null", None);
         check("[]", None);
         check(r#"["203.0.113.7/24", " 192.0.2.1/32 "]"#, Some(&["203.0.113.0/24", "192.0.2.1/32"]));
@@ -697,7 +714,7 @@ mod tests {
 
     #[test]
     fn headless_and_external_names_have_no_rules() {
-        assert_eq!(one(r#","type":"ExternalName","externalName":"x.example""#, A), None);
+        assert_eq!(service_port(r#","type":"ExternalName","externalName":"x.example""#, A), None);
         let headless =
             service(r#"{"metadata":{"name":"web","namespace":"d"},"spec":{"clusterIP":"None","ports":[{"port":80}]}}"#);
         assert!(ports(&headless, &[], &LocalNode::node("n1"), &ProtectedAddresses::default()).is_empty());
@@ -708,7 +725,8 @@ mod tests {
         for label in NOT_PROXIED {
             let mut web =
                 service(r#"{"metadata":{},"spec":{"clusterIP":"10.43.0.9","ports":[{"name":"http","port":80}]}}"#);
-            let (labels, mut labelled) = (Some([(label.to_owned(), String::new())].into()), slice(A));
+            let labels = Some([(label.to_owned(), String::new())].into());
+            let mut labelled = slice(A);
             Arc::make_mut(&mut labelled).metadata.labels.clone_from(&labels);
             let decide = |web: &Service| {
                 ports(web, &[labelled.clone(), slice(B)], &LocalNode::node("n1"), &ProtectedAddresses::default())
@@ -723,28 +741,30 @@ mod tests {
     fn huge_services_give_bounded_rules() {
         use skiff_json::json;
         use skiff_routing::service_limits::EXTERNAL_ENTRIES_MAX;
+
         let mut random = skiff_test_support::Random::new(29);
         let mut size = || random.choose(&[1, 20, 700, 1000]);
         let addresses = |first: u32, count: u32| (0..count).map(move |n| IpAddr::V4((first + n).into()).to_string());
-        for [count, named, given, ranges, pods] in
+
+        for [count, external_ips, balancer_ips, ranges, pods] in
             std::iter::once([700; 5]).chain((0..8).map(|_| [0; 5].map(|_| size())))
         {
             let list: Vec<_> = (1..=count).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
-            let spec = json!({"clusterIP": "10.43.0.9", "ports": list, "externalIPs": addresses(0xc612_0000, named).collect::<Vec<_>>(),
+            let spec = json!({"clusterIP": "10.43.0.9", "ports": list, "externalIPs": addresses(0xc612_0000, external_ips).collect::<Vec<_>>(),
                 "loadBalancerSourceRanges": addresses(0xc613_0000, ranges).map(|ip| ip + "/32").collect::<Vec<_>>()});
-            let status: Vec<_> = addresses(0xc612_8000, given).map(|ip| json!({"ip": ip})).collect();
+            let status: Vec<_> = addresses(0xc612_8000, balancer_ips).map(|ip| json!({"ip": ip})).collect();
             let web = json!({"metadata": {}, "spec": spec, "status": {"loadBalancer": {"ingress": status}}});
             let pods: Vec<_> = addresses(0x0a2a_0000, pods).map(|ip| json!({"addresses": [ip]})).collect();
             let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": list, "endpoints": pods});
             let slices = [Arc::new(skiff_json::from_value(slice).unwrap())];
             let all =
                 ports(&service(&web.to_string()), &slices, &LocalNode::node("n1"), &ProtectedAddresses::default());
-            let sum = |of: fn(&ServicePort) -> usize| all.iter().map(|(_, port)| of(port)).sum::<usize>();
-            let expect =
+            let sum = |measure: fn(&ServicePort) -> usize| all.iter().map(|(_, port)| measure(port)).sum::<usize>();
+            let expected =
                 |list: u32| Some((count * list) as usize).filter(|all| *all <= EXTERNAL_ENTRIES_MAX).unwrap_or(0);
             let found = [sum(|port| port.external_ips.len()), sum(|port| port.balancer_ips.len())];
-            assert_eq!(found, [expect(named), expect(given)]);
-            assert_eq!(sum(|port| port.allowed.as_ref().unwrap().len()), expect(ranges));
+            assert_eq!(found, [expected(external_ips), expected(balancer_ips)]);
+            assert_eq!(sum(|port| port.allowed.as_ref().unwrap().len()), expected(ranges));
             assert!(sum(|port| port.inside.endpoints.len()) <= ENDPOINT_ENTRIES_MAX);
             assert!(sum(|port| usize::from(port.outside.endpoints.len() > 16)) <= 512, "nftables maps");
             assert_eq!(sum(|port| port.inside.endpoints.len().min(1)), count as usize, "the cluster IP keeps working");

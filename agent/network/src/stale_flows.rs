@@ -59,7 +59,8 @@ mod tests {
     /// The Service `n` is at 10.43.0.n:53, 198.51.100.n:53 and the node port 30000 + n. The pod 10.42.0.9 has the host
     /// port 8125.
     fn program(backends: &[&str]) -> Program {
-        let (mut state, protocol) = (ServiceState::default(), Protocol::Udp);
+        let mut state = ServiceState::default();
+        let protocol = Protocol::Udp;
         for (n, ip) in (1..).zip(backends) {
             let choice = EndpointSet {
                 endpoints: vec![Endpoint { ip: ip.parse().unwrap(), port: 53 }],
@@ -76,13 +77,16 @@ mod tests {
             state.insert(PortKey { namespace: "d".into(), service: n.to_string(), protocol, port: 53 }, port);
         }
         let ports = [HostPort { host_ip: None, host_port: 8125, container_port: 53, protocol }];
+
         Program::default().next(&state, [([10, 42, 0, 9].into(), &ports[..])], &["10.42.0.0/16".parse().unwrap()])
     }
 
     #[test]
     fn flow_is_compared_with_its_own_frontend() {
-        let (previous, now) = (program(&["10.42.0.2", "192.0.2.7", "192.0.2.8"]), program(&["10.42.0.3", "10.42.0.2"]));
+        let previous = program(&["10.42.0.2", "192.0.2.7", "192.0.2.8"]);
+        let now = program(&["10.42.0.3", "10.42.0.2"]);
         assert_eq!((previous.changes(&now), now.changes(&now)), ((true, true), (false, false)));
+
         let stale = StaleFlows {
             program: &now,
             previous: Some(&previous),
@@ -91,7 +95,8 @@ mod tests {
             services: "10.43.0.0/16".parse().unwrap(),
             dns_ip: Some([10, 43, 0, 10].into()),
         };
-        let check = |to: &str, backend: &str, expect: bool| {
+
+        let check = |to: &str, backend: &str, expected: bool| {
             let [client, to, backend] = ["10.42.0.5:999", to, backend].map(|at| at.parse::<SocketAddr>().unwrap());
             let tuple = |from: SocketAddr, to: SocketAddr| Tuple {
                 source: from.ip(),
@@ -101,17 +106,22 @@ mod tests {
                 destination_port: to.port(),
             };
             let flow = Flow { original: tuple(client, to), reply: tuple(backend, client), replied: true };
-            assert_eq!(stale.contains(&flow), expect, "{to} to {backend}");
+
+            assert_eq!(stale.contains(&flow), expected, "{to} to {backend}");
         };
+
         check("10.43.0.1:53", "10.42.0.3:53", false);
         check("192.0.2.1:8125", "10.42.0.9:53", false);
+
         // The endpoint still serves another Service, or is outside the pod ranges, or its Service is gone.
         check("10.43.0.1:53", "10.42.0.2:53", true);
         check("192.0.2.1:30002", "192.0.2.7:53", true);
         check("198.51.100.3:53", "192.0.2.8:53", true);
+
         for untranslated in ["192.0.2.1:8125", "192.0.2.1:30001", "198.51.100.1:53", "10.43.0.77:53"] {
             check(untranslated, untranslated, true);
         }
+
         for foreign in ["192.0.2.2:8125", "127.0.0.1:8125", "192.0.2.1:123", "10.42.0.2:53", "10.43.0.10:53"] {
             check(foreign, foreign, false);
         }

@@ -145,21 +145,22 @@ mod tests {
 
     #[test]
     fn reports_host_faults() {
-        let well = || HostReadings {
+        let healthy = || HostReadings {
             controllers: "cpu,cpuacct,memory pids\n".into(),
             blocks: (89, 100),
             ..HostReadings::default()
         };
-        let check = |readings: HostReadings, expect: &str| {
-            assert!(matches!(&faults(&readings)[..], [one] if one.contains(expect)), "{expect}")
+
+        let check = |readings: HostReadings, expected: &str| {
+            assert!(matches!(&faults(&readings)[..], [fault] if fault.contains(expected)), "{expected}")
         };
-        assert!(faults(&well()).is_empty());
-        check(HostReadings { connections: (950, 1000), ..well() }, "conntrack table is 95 % full");
-        check(HostReadings { files: (10, 10), ..well() }, "inode table is 100 % full");
+        assert!(faults(&healthy()).is_empty());
+        check(HostReadings { connections: (950, 1000), ..healthy() }, "conntrack table is 95 % full");
+        check(HostReadings { files: (10, 10), ..healthy() }, "inode table is 100 % full");
         check(
-            HostReadings { controllers: "cpuset memory pids".into(), ..well() },
+            HostReadings { controllers: "cpuset memory pids".into(), ..healthy() },
             "the cpu cgroup controller is missing",
         );
-        check(HostReadings { disabled_sysctls: vec!["ipv4/ip_forward"], ..well() }, "net/ipv4/ip_forward");
+        check(HostReadings { disabled_sysctls: vec!["ipv4/ip_forward"], ..healthy() }, "net/ipv4/ip_forward");
     }
 }

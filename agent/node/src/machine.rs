@@ -290,14 +290,15 @@ mod tests {
 
     #[test]
     fn node_is_ready_from_network_setup_until_shutdown() {
-        let check = |is_network_up: bool, is_shutting_down: bool, expect: (bool, &str)| {
+        for (is_network_up, is_shutting_down, expected) in [
+            (false, false, (false, "starting")),
+            (true, false, (true, "is up")),
+            (true, true, (false, "shutting down")),
+            (false, true, (false, "shutting down")),
+        ] {
             let conditions = NodeState { is_network_up, is_shutting_down, ..NodeState::default() }.conditions();
-            let ready = conditions.iter().find(|one| one.kind == "Ready").unwrap();
-            assert!(ready.status == expect.0 && ready.message.contains(expect.1), "{ready:?}");
-        };
-        check(false, false, (false, "starting"));
-        check(true, false, (true, "is up"));
-        check(true, true, (false, "shutting down"));
-        check(false, true, (false, "shutting down"));
+            let ready = conditions.iter().find(|condition| condition.kind == "Ready").unwrap();
+            assert!(ready.status == expected.0 && ready.message.contains(expected.1), "{ready:?}");
+        }
     }
 }

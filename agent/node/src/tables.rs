@@ -245,20 +245,29 @@ mod tests {
     fn applies_deltas_and_snapshots() {
         let mut tables = Tables::default();
         assert!(!tables.desired.synced);
-        let map = |data: &str| object("configmaps", "m", "m", Some(json!({"metadata": {}, "data": {"k": data}})));
-        tables.apply(&[pod("u", false), map("1"), object("of a newer server", "x", "x", Some(json!({})))], 5, true);
-        tables.apply(&[map("2")], 6, false);
+
+        let config_map =
+            |data: &str| object("configmaps", "m", "m", Some(json!({"metadata": {}, "data": {"k": data}})));
+        tables.apply(
+            &[pod("u", false), config_map("1"), object("of a newer server", "x", "x", Some(json!({})))],
+            5,
+            true,
+        );
+        tables.apply(&[config_map("2")], 6, false);
         let key = ("a".to_owned(), "m".to_owned());
         let data = |tables: &Tables| tables.desired.config_maps.get(&key).unwrap().data.clone().unwrap()["k"].clone();
         assert_eq!((tables.desired.revision, tables.desired.synced, tables.desired.pods.len()), (6, true, 1));
         assert_eq!(data(&tables), "2");
+
         let before = tables.clone();
-        tables.apply(&[pod("u", false), map("2")], 7, true);
+        tables.apply(&[pod("u", false), config_map("2")], 7, true);
         assert_eq!(tables.desired.revision, 7);
         assert!(!tables.desired.affects_pods(&before.desired), "an identical snapshot wakes no subscriber");
+
         tables.apply(&[object("configmaps", "m", "m", None)], 8, false);
         assert!(tables.desired.config_maps.is_empty() && tables.desired.affects_pods(&before.desired));
-        tables.apply(&[map("3")], 9, true);
+
+        tables.apply(&[config_map("3")], 9, true);
         assert!(tables.desired.pods.is_empty(), "objects missing from the snapshot are removed");
     }
 
@@ -268,6 +277,7 @@ mod tests {
             namespace: group.into(),
             ..object("peers", node, "", json)
         };
+
         let addresses = || Some(json!(["10.42.0.2"]));
         let mut tables = Tables::default();
         tables.apply(
@@ -277,6 +287,7 @@ mod tests {
         );
         tables.apply(&[part("h", "n1", addresses()), part("g", "n2", None)], 2, false);
         assert_eq!(tables.peers.len(), 2);
+
         // The group is removed and added again within one update.
         tables.apply(&[part("g", "", None), part("g", "", Some(json!({}))), part("g", "n3", addresses())], 3, false);
         assert_eq!(
@@ -288,13 +299,14 @@ mod tests {
     /// A deletion survives a later pod update or snapshot.
     #[test]
     fn deletion_is_never_reverted() {
-        let check = |first: Object, second: Object, is_snapshot: bool, expect: bool| {
+        let check = |first: Object, second: Object, is_snapshot: bool, expected: bool| {
             let mut tables = Tables::default();
             tables.apply(&[first], 1, true);
             tables.apply(&[second], 2, is_snapshot);
             let pod = tables.desired.pods.values().next().unwrap();
-            assert_eq!(pod.metadata.deletion_timestamp.is_some(), expect);
+            assert_eq!(pod.metadata.deletion_timestamp.is_some(), expected);
         };
+
         for is_snapshot in [false, true] {
             check(pod("u", true), pod("u", false), is_snapshot, true);
             check(pod("u", false), pod("u", true), is_snapshot, true);

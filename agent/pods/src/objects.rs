@@ -121,19 +121,22 @@ mod tests {
         for n in 0..1000 {
             before.insert(key(&format!("n{}", n % 10), &format!("o{n}")), Arc::new(n));
         }
+
         let mut after = before.clone();
         assert!(before == after && before.differences(&after).next().is_none());
+
         after.remove(&key("n1", "o1"));
         after.insert(key("n2", "o2"), Arc::new(-2));
         after.insert(key("n3", "new"), Arc::new(3));
-        let told: Vec<_> = before
+        let differences: Vec<_> = before
             .differences(&after)
             .map(|(key, before, after)| (key.1.as_str(), before.map(|n| **n), after.map(|n| **n)))
             .collect();
-        assert_eq!(told, [("o1", Some(1), None), ("o2", Some(2), Some(-2)), ("new", None, Some(3))]);
+        assert_eq!(differences, [("o1", Some(1), None), ("o2", Some(2), Some(-2)), ("new", None, Some(3))]);
         assert!(before != after);
         assert_eq!(after.namespace("n3").count(), 101);
         assert_eq!(after.namespace("n").count(), 0);
+
         after.remove_namespace("n3");
         assert_eq!((after.namespace("n3").count(), after.len()), (0, 899));
     }

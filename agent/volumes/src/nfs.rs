@@ -83,11 +83,12 @@ mod tests {
 
     #[test]
     fn builds_mount_flags_and_options() {
-        let check = |options: &str, flags: MsFlags, expect: &str| {
+        let check = |options: &str, flags: MsFlags, expected: &str| {
             let options: Vec<_> = options.split_whitespace().map(String::from).collect();
             let found = attempts(&options, "::1".parse().unwrap());
-            assert_eq!((found.0, found.1.join(" ").as_str()), (flags, expect), "{options:?}");
+            assert_eq!((found.0, found.1.join(" ").as_str()), (flags, expected), "{options:?}");
         };
+
         check("", MsFlags::empty(), "vers=4.2,addr=::1 vers=4.1,addr=::1 vers=4.0,addr=::1");
         check("hard nfsvers=3,nolock noatime _netdev", MsFlags::MS_NOATIME, "vers=3,addr=::1,hard,nolock");
     }

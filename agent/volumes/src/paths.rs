@@ -107,12 +107,10 @@ mod tests {
     #[test]
     fn finds_nearest_and_latest_mount() {
         let table = b"1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 8:2 / /a\\040b rw shared:2 - ext4 b rw\n3 2 8:3 / /a\\040b rw - nfs shared:/ rw";
-        let check = |path: &str, expect: (bool, bool)| {
+
+        for (path, expected) in [("/a bc", (false, true)), ("/a b", (true, false)), ("/a b/c", (false, false))] {
             let found = mount_of(table, Path::new(path));
-            assert_eq!((found.is_at_path, found.is_shared), expect, "{path}");
-        };
-        check("/a bc", (false, true));
-        check("/a b", (true, false));
-        check("/a b/c", (false, false));
+            assert_eq!((found.is_at_path, found.is_shared), expected, "{path}");
+        }
     }
 }

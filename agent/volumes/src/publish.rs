@@ -109,39 +109,42 @@ mod tests {
     use skiff_json::{from_value, json};
     use std::sync::Arc;
 
-    fn planned(wanted: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, VolumeError> {
+    fn planned(mount: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, VolumeError> {
         let pod =
             json!({"metadata": {"namespace": "n"}, "spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
-        plan(&from_value(pod).unwrap(), &wanted.unwrap(), &json!({"spec": driver}), &Capabilities::default())
+        plan(&from_value(pod).unwrap(), &mount.unwrap(), &json!({"spec": driver}), &Capabilities::default())
     }
 
     #[test]
     fn checks_lifecycle_mode_and_prevents_forged_pod_info() {
         const KEY: &str = "csi.storage.k8s.io/pod.namespace";
-        let check = |driver: Value, expect: Option<&str>| {
+
+        for (driver, expected) in [
+            (json!(null), None),
+            (json!({"volumeLifecycleModes": ["Persistent"]}), None),
+            (json!({"volumeLifecycleModes": ["Ephemeral"]}), Some("")),
+            (json!({"volumeLifecycleModes": ["Ephemeral"], "podInfoOnMount": true}), Some("n")),
+        ] {
             let volume = json!({"name": "v", "csi": {"driver": "d", "volumeAttributes": {KEY: "kube-system"}}});
             let found = planned(MountSpec::of_pod(&from_value(volume).unwrap()), &driver).ok();
-            let said = found.map(|mut found| found.request.volume_context.remove(KEY).unwrap_or_default());
-            assert_eq!(said.as_deref(), expect, "{driver}");
-        };
-        check(json!(null), None);
-        check(json!({"volumeLifecycleModes": ["Persistent"]}), None);
-        check(json!({"volumeLifecycleModes": ["Ephemeral"]}), Some(""));
-        check(json!({"volumeLifecycleModes": ["Ephemeral"], "podInfoOnMount": true}), Some("n"));
+            let namespace = found.map(|mut found| found.request.volume_context.remove(KEY).unwrap_or_default());
+            assert_eq!(namespace.as_deref(), expected, "{driver}");
+        }
     }
 
     #[test]
     fn applies_fs_group_by_policy() {
-        let check = |policy: &str, mode: &str, fs_type: &str, expect: bool| {
+        for (policy, mode, fs_type, expected) in [
+            ("", "ReadWriteOnce", "ext4", true),
+            ("", "ReadWriteOnce", "", false),
+            ("", "ReadWriteMany", "ext4", false),
+            ("File", "ReadWriteMany", "", true),
+            ("None", "ReadWriteOnce", "ext4", false),
+        ] {
             let spec = json!({"accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h", "fsType": fs_type}});
             let volume = Arc::new(from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap());
             let found = planned(MountSpec::of_claim(&volume), &json!({"fsGroupPolicy": policy})).unwrap();
-            assert_eq!(found.applies_fs_group, expect, "{policy} {mode} {fs_type}");
-        };
-        check("", "ReadWriteOnce", "ext4", true);
-        check("", "ReadWriteOnce", "", false);
-        check("", "ReadWriteMany", "ext4", false);
-        check("File", "ReadWriteMany", "", true);
-        check("None", "ReadWriteOnce", "ext4", false);
+            assert_eq!(found.applies_fs_group, expected, "{policy} {mode} {fs_type}");
+        }
     }
 }

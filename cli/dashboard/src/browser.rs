@@ -56,6 +56,7 @@ mod tests {
                      1: 0100007F:C350 0100007F:1F90 01 0:0 0:0 0 1001 0 8\n\
                      2: 0100007F:C351 0100007F:1F90 05 0:0 0:0 0 0 0 0";
         let owner = |peer: &str| socket_owner(table, peer.parse().unwrap(), 8080).map(Uid::as_raw);
+
         assert_eq!(owner("127.0.0.1:50000"), Some(1001));
         assert_eq!(owner("127.0.0.1:50001"), None);
         assert_eq!(owner("127.0.0.2:50000"), None);

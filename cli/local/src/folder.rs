@@ -304,6 +304,7 @@ mod tests {
         let names = ["kubeconfig", "subnet", "supervisor.json", "s1.log", "s1/server/ca.key"];
         let root = temp_dir("foreign");
         let dir = folder_with(&root, &names.map(|name| (name, "{}")));
+
         assert!(Folder::find(&dir).unwrap().is_none());
         assert!(Folder::claim(&dir).unwrap_err().to_string().contains("is not empty"));
         assert_eq!(entries(&dir).len(), names.len());
@@ -314,10 +315,12 @@ mod tests {
         let spec = r#"{"instance": "l0a1b2c", "dir": "/x", "socket": "/x/s", "subnet": "", "uplink": true, "port": 0, "tied": false}"#;
         let ours = ["s1.log", "s1/server/ca.key", "a1.log", "a1/agent/lock", "a1/logs/x", "a2.log", "a2/agent/lock"];
         let mut files = vec![(SPEC, spec), ("kubeconfig", "server: https://127.0.0.1:40123\n")];
+
         files.extend(ours.iter().chain(&["thesis.txt", "a2/notes", "a3/agent/notes"]).map(|name| (*name, "")));
         let root = temp_dir("older");
         let dir = folder_with(&root, &files);
         let mut folder = Folder::claim(&dir).unwrap();
+
         assert_eq!(folder.manifest, Manifest { servers: 1, agents: 2, port: 40123, ..Manifest::default() });
         assert!(folder.grow(1, 3).unwrap_err().to_string().contains("cannot add the node a3"));
         assert_eq!(folder.remove().unwrap(), ["a2", "a3", "thesis.txt"]);
@@ -329,11 +332,14 @@ mod tests {
         let root = temp_dir("new");
         let dir = folder_with(&root, &[]);
         let mut folder = Folder::claim(&dir).unwrap();
+
         folder.grow(3, 2).unwrap();
         folder.grow(1, 4).unwrap();
         assert!(folder.grow(1, usize::MAX).is_err());
+
         let found = Folder::find(&dir).unwrap().unwrap();
         assert_eq!((found.manifest.servers, found.manifest.agents), (3, 4));
+
         found.remove().unwrap();
         fs::create_dir(&dir).unwrap();
         Folder::claim(&dir).unwrap().remove().unwrap();

@@ -59,6 +59,7 @@ mod tests {
     fn frames_round_trip() {
         let mut bytes = Vec::new();
         write(&mut bytes, &"a value").unwrap();
+
         assert_eq!(read::<String>(&mut bytes.as_slice()).unwrap(), "a value");
         assert!(read::<String>(&mut &bytes[..6]).is_err());
         assert!(read::<String>(&mut &[255u8, 255, 255, 255][..]).is_err());

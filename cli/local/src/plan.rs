@@ -75,13 +75,15 @@ mod tests {
 
     #[test]
     fn maps_node_names_to_host_numbers() {
-        fn check(name: &str, expect: Option<u64>) {
-            assert_eq!(host_number(name).ok(), expect, "{name}");
+        fn check(name: &str, expected: Option<u64>) {
+            assert_eq!(host_number(name).ok(), expected, "{name}");
         }
+
         check("s1", Some(11));
         check("s80", Some(90));
         check("a1", Some(101));
         check("a140", Some(240));
+
         for bad in ["", "s", "s0", "s01", "s81", "a141", "b1", "é1", "a-1", "a+1"] {
             check(bad, None);
         }

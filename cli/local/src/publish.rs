@@ -111,6 +111,7 @@ mod tests {
         assert_eq!(parse("8080:80").as_deref(), Some("127.0.0.1:8080:80"));
         assert_eq!(parse("0.0.0.0:80:30080/tcp").as_deref(), Some("0.0.0.0:80:30080"));
         assert_eq!(parse("[::1]:8443:443").as_deref(), Some("[::1]:8443:443"));
+
         for bad in ["", "80", "0:80", "80:0", "80:70000", "53:53/udp", "host:80:80"] {
             assert_eq!(parse(bad), None, "{bad}");
         }

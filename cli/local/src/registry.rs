@@ -180,18 +180,20 @@ mod tests {
 
     #[test]
     fn identifies_process_by_start_time() {
-        let me = std::process::id() as i32;
-        let began = started(me).unwrap();
+        let own_pid = std::process::id() as i32;
+        let start_time = started(own_pid).unwrap();
+
         let record = |started| Record {
             instance: "x".into(),
-            pid: me,
+            pid: own_pid,
             started,
             subnet: "172.31.0.0/24".into(),
             dir: "/".into(),
             temporary: false,
             groups: Vec::new(),
         };
-        assert!(record(began).is_alive() && !record(began + 1).is_alive());
+
+        assert!(record(start_time).is_alive() && !record(start_time + 1).is_alive());
         assert_eq!(started(i32::MAX), None);
     }
 }

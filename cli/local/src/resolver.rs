@@ -106,10 +106,11 @@ mod tests {
 
     #[test]
     fn only_loopback_resolvers_are_relayed() {
-        let check = |text: &str, expect: &[&str]| {
+        let check = |text: &str, expected: &[&str]| {
             let found: Vec<String> = loopback_resolvers(text).iter().map(IpAddr::to_string).collect();
-            assert_eq!(found, expect, "{text}");
+            assert_eq!(found, expected, "{text}");
         };
+
         check("nameserver 127.0.0.53\noptions edns0", &["127.0.0.53"]);
         check("nameserver 192.0.2.1\n# nameserver 127.0.0.2\nnameserver\t::1 # local", &["::1"]);
         check("nameserver 192.0.2.1", &[]);

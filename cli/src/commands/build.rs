@@ -411,13 +411,16 @@ mod tests {
         let dir = skiff_test_support::temp_dir("secret");
         let path = dir.path().join("secret");
         std::fs::write(&path, "s").unwrap();
-        let check = |text: &str, expect: Result<(&str, &str), &str>| match (secret(text), expect) {
-            (Ok(got), Ok((id, content))) => assert_eq!(got, (id.to_owned(), content.as_bytes().to_vec()), "{text}"),
+
+        let check = |text: &str, expected: Result<(&str, &str), &str>| match (secret(text), expected) {
+            (Ok(actual), Ok((id, content))) => assert_eq!(actual, (id.to_owned(), content.as_bytes().to_vec()), "{text}"),
             (Err(error), Err(part)) => assert!(format!("{error:#}").contains(part), "{text}: {error:#}"),
-            (got, expect) => panic!("{text}: {got:?}, expected {expect:?}"),
+            (actual, expected) => panic!("{text}: {actual:?}, expected {expected:?}"),
         };
+
         check(&format!("id=a,src={}", path.display()), Ok(("a", "s")));
         check(&format!("type=file,id=a,source={}", path.display()), Ok(("a", "s")));
+
         let name = std::env::var("CARGO_PKG_NAME").unwrap();
         check("id=a,env=CARGO_PKG_NAME", Ok(("a", &name)));
         check("id=CARGO_PKG_NAME", Ok(("CARGO_PKG_NAME", &name)));

@@ -407,6 +407,7 @@ mod tests {
         let (mut server, matches) = parse::<ServerArgs>(typed.split_whitespace().map(Into::into));
         let flags = ServerArgs::from_arg_matches(&matches).unwrap().options(&matches).unwrap().agent_flags.unwrap();
         let (agent, _) = parse::<AgentArgs>(flags.into_iter().chain(["--server=s".into()]));
+
         server.node.network.node_ip = vec![[192, 0, 2, 1].into()];
         assert_eq!(format!("{:?}", agent.node), format!("{:?}", server.node));
         assert_eq!(agent.options().unwrap().pod_pids_limit, 77);

@@ -316,12 +316,18 @@ mod tests {
 
     #[test]
     fn picks_two_untried_endpoints() {
-        let at = |n: u8| SocketAddr::from(([10, 42, 0, n], 80));
-        let all: Vec<_> = (0..4).map(at).collect();
-        let check = |tried: &[u8], begin: [usize; 2], expect: Option<[u8; 2]>| {
-            let tried: Vec<_> = tried.iter().copied().map(at).collect();
-            assert_eq!(pick_two(&all, &tried, begin), expect.map(|both| both.map(at)), "{tried:?} {begin:?}");
+        let endpoint = |n: u8| SocketAddr::from(([10, 42, 0, n], 80));
+        let endpoints: Vec<_> = (0..4).map(endpoint).collect();
+
+        let check = |tried: &[u8], start: [usize; 2], expected: Option<[u8; 2]>| {
+            let tried: Vec<_> = tried.iter().copied().map(endpoint).collect();
+            assert_eq!(
+                pick_two(&endpoints, &tried, start),
+                expected.map(|pair| pair.map(endpoint)),
+                "{tried:?} {start:?}"
+            );
         };
+
         check(&[], [0, 2], Some([0, 2]));
         check(&[], [3, 3], Some([3, 0]));
         check(&[0, 1], [0, 0], Some([2, 3]));

@@ -179,17 +179,24 @@ mod tests {
 
     #[test]
     fn limits_allow_a_burst_then_the_rate_for_each_client() {
-        let (state, start) = (IngressState::default(), Instant::now());
+        let state = IngressState::default();
+        let start = Instant::now();
         let mut limits =
             Limits { rates: [None, Some((Duration::from_millis(500), 10))], connections: None, exempt: Vec::new() };
+
         let admitted = |limits: &Limits, client: u8, after_ms: u64| {
             let now = start + Duration::from_millis(after_ms);
             let slots: Vec<_> = (0..50).filter_map(|_| state.admit(limits, [192, 0, 2, client].into(), now)).collect();
             slots.len()
         };
-        assert_eq!([(1, 0), (2, 0), (1, 499), (1, 1000)].map(|(who, at)| admitted(&limits, who, at)), [11, 11, 0, 2]);
+
+        assert_eq!(
+            [(1, 0), (2, 0), (1, 499), (1, 1000)].map(|(client, after_ms)| admitted(&limits, client, after_ms)),
+            [11, 11, 0, 2]
+        );
         (limits.rates, limits.connections) = ([None; 2], Some(3));
         assert_eq!([admitted(&limits, 1, 0), admitted(&limits, 1, 0)], [3, 3]);
+
         for client in 0..2 * CLIENTS_MAX as u32 {
             state.admit(&limits, client.to_be_bytes().into(), start);
         }

@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn an_origin_is_a_scheme_a_host_and_a_port() {
-        let check = |allowed, origin, expect| assert_eq!(allows(allowed, origin), expect, "{allowed} {origin}");
+        let check = |allowed, origin, expected| assert_eq!(allows(allowed, origin), expected, "{allowed} {origin}");
         check("https://a.x", "https://a.x", true);
         check("https://A.x:443", "https://a.x", true);
         check("https://a.x", "http://a.x", false);
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn response_headers_follow_route_policy() {
-        let check = |mut cors: Value, method: &str, origin: &str, expect: &str| {
+        let check = |mut cors: Value, method: &str, origin: &str, expected: &str| {
             cors["allowOrigins"] = json!(["http://a"]);
             let request = Request::builder().method(method).header(ORIGIN, origin);
             let request =
@@ -135,22 +135,25 @@ mod tests {
                 .apply(&skiff_json::from_value(cors).unwrap(), &mut headers);
             let header = headers.iter().map(|(name, value)| format!("{name}={}", value.to_str().unwrap()));
             let header = header.collect::<Vec<_>>().join(" ").replace("access-control-", "");
-            assert_eq!(header.trim_start_matches("vary=origin"), expect, "{method} {origin}");
+
+            assert_eq!(header.trim_start_matches("vary=origin"), expected, "{method} {origin}");
         };
-        let named = json!({"allowMethods": ["GET", "PATCH"], "allowHeaders": ["h"], "maxAge": 60});
-        let any = json!({"allowMethods": ["*"], "allowHeaders": ["*"]});
-        check(named.clone(), "OPTIONS", "http://b", "");
-        check(named.clone(), "GET", "http://b", "");
-        check(named.clone(), "GET", "http://a", " allow-origin=http://a");
+
+        let explicit = json!({"allowMethods": ["GET", "PATCH"], "allowHeaders": ["h"], "maxAge": 60});
+        let wildcard = json!({"allowMethods": ["*"], "allowHeaders": ["*"]});
+        check(explicit.clone(), "OPTIONS", "http://b", "");
+        check(explicit.clone(), "GET", "http://b", "");
+        check(explicit.clone(), "GET", "http://a", " allow-origin=http://a");
         check(
-            named,
+            explicit,
             "OPTIONS",
             "http://a",
             " allow-origin=http://a allow-methods=GET, PATCH allow-headers=h max-age=60",
         );
-        check(any, "OPTIONS", "http://a", " allow-origin=http://a allow-methods=PUT allow-headers=k max-age=5");
+        check(wildcard, "OPTIONS", "http://a", " allow-origin=http://a allow-methods=PUT allow-headers=k max-age=5");
         check(json!({"exposeHeaders": ["*"]}), "GET", "http://a", " allow-origin=http://a expose-headers=*");
-        let trusting = json!({"exposeHeaders": ["*"], "allowCredentials": true});
-        check(trusting, "GET", "http://a", " allow-origin=http://a allow-credentials=true expose-headers=vary");
+
+        let with_credentials = json!({"exposeHeaders": ["*"], "allowCredentials": true});
+        check(with_credentials, "GET", "http://a", " allow-origin=http://a allow-credentials=true expose-headers=vary");
     }
 }

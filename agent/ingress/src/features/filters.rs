@@ -70,33 +70,39 @@ mod tests {
     #[test]
     fn selection_is_proportional_to_weight() {
         let shares = [0, 3, 0, 1].map(|weight| WeightedBackend { weight, ..WeightedBackend::default() });
-        let drawn = [0, 1, 2, 3].map(|point| share_at(&shares, point).unwrap().weight);
-        assert_eq!((drawn, pick_weighted(&shares[..1]), pick_weighted(&[])), ([3, 3, 3, 1], None, None));
+        let picked = [0, 1, 2, 3].map(|point| share_at(&shares, point).unwrap().weight);
+        assert_eq!((picked, pick_weighted(&shares[..1]), pick_weighted(&[])), ([3, 3, 3, 1], None, None));
     }
 
     #[test]
     fn replaces_prefix_by_segment() {
-        let check = |original: &str, prefix: &str, with: &str, expect: &str| {
-            let new = NewPath::ReplacePrefixMatch { with: with.into() };
-            assert_eq!(path(&original.parse().unwrap(), prefix, Some(&new)), expect, "{original} {prefix} {with}");
-        };
-        check("/a/b?q", "/a", "/x/", "/x/b?q");
-        check("/a/", "/a", "/x", "/x/");
-        check("/a", "/a", "/x", "/x");
-        check("/a?q", "/a", "", "/?q");
-        check("/a/b", "/a", "/", "/b");
-        check("/b", "", "/x", "/x/b");
+        for (original, prefix, replacement, expected) in [
+            ("/a/b?q", "/a", "/x/", "/x/b?q"),
+            ("/a/", "/a", "/x", "/x/"),
+            ("/a", "/a", "/x", "/x"),
+            ("/a?q", "/a", "", "/?q"),
+            ("/a/b", "/a", "/", "/b"),
+            ("/b", "", "/x", "/x/b"),
+        ] {
+            let new_path = NewPath::ReplacePrefixMatch { with: replacement.into() };
+            assert_eq!(
+                path(&original.parse().unwrap(), prefix, Some(&new_path)),
+                expected,
+                "{original} {prefix} {replacement}"
+            );
+        }
     }
 
     #[test]
     fn redirect_omits_default_port() {
-        let check = |scheme: Option<&str>, port: Option<u16>, expect: &str| {
-            let to = Redirect { scheme: scheme.map(Into::into), port, ..Redirect::default() };
-            assert_eq!(location(&to, ("http", "h", 81), "/"), expect);
-        };
-        check(None, None, "http://h:81/");
-        check(None, Some(80), "http://h/");
-        check(Some("https"), None, "https://h/");
-        check(Some("https"), Some(80), "https://h:80/");
+        for (scheme, port, expected) in [
+            (None, None, "http://h:81/"),
+            (None, Some(80), "http://h/"),
+            (Some("https"), None, "https://h/"),
+            (Some("https"), Some(80), "https://h:80/"),
+        ] {
+            let redirect = Redirect { scheme: scheme.map(Into::into), port, ..Redirect::default() };
+            assert_eq!(location(&redirect, ("http", "h", 81), "/"), expected);
+        }
     }
 }

@@ -161,6 +161,7 @@ mod tests {
             "{SSHA}74AA8OUDb+CiXBGWQ0dlvnmU32tzYWx0",
             "{PLAIN}open sesame, a longer one",
         ];
+
         for hash in hashes {
             for passwords in [file("auth", &format!("\u{feff}# staff\r\nann:{hash}:Ann \r\n\r\n")), file("ann", hash)] {
                 assert!(admits(&passwords, "ann:open sesame, a longer one") && !passwords.has_problem, "{hash}");

@@ -90,17 +90,18 @@ mod tests {
 
     #[test]
     fn unread_copy_is_bounded_and_releases_budget() {
-        let check = |shared_mib: usize, expect: usize| {
+        let check = |shared_mib: usize, expected: usize| {
             let shared = Arc::new(Semaphore::new(shared_mib << 20));
-            let ((tap, mut copied), piece) =
-                (tee(shared.clone()), Frame::data(vec![0; (1 << 20) - FRAME_OVERHEAD_BYTES].into()));
-            assert_eq!((0..99).take_while(|_| tap.pass(&piece)).count(), expect);
+            let (tap, mut copied) = tee(shared.clone());
+            let frame = Frame::data(vec![0; (1 << 20) - FRAME_OVERHEAD_BYTES].into());
+            assert_eq!((0..99).take_while(|_| tap.pass(&frame)).count(), expected);
             drop(tap);
             let mut context = Context::from_waker(std::task::Waker::noop());
-            let last = (0..=expect).map(|_| copied.poll_frame(&mut context)).reduce(|_, next| next);
+            let last = (0..=expected).map(|_| copied.poll_frame(&mut context)).reduce(|_, next| next);
             assert!(matches!(last, Some(Poll::Ready(Some(Err(_))))));
             assert_eq!(shared.available_permits(), shared_mib << 20);
         };
+
         check(32, 4);
         check(2, 2);
     }

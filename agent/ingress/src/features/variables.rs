@@ -119,7 +119,17 @@ mod tests {
 
     #[test]
     fn rewrites_as_nginx_and_keeps_request_text_in_its_place() {
-        let check = |path: &str, to: &str, requested: &str, expect: Option<&str>| {
+        let shop = "/shop(/|$)(.*)";
+
+        for (path, to, requested, expected) in [
+            (shop, "/$2", "/shop", Some("/")),
+            (shop, "/$2", "/SHOP//a/b?q=%20", Some("/a/b?q=%20")),
+            (shop, "$2", "/shop/a%20b%3Fc%0d%0a%25$1%C3%BC", Some("/a%20b%3Fc%0D%0A%25$1%C3%BC")),
+            (shop, "/i.php?p=$2&h=${http_x_a}", "/shop/a&admin=1?q", Some("/i.php?p=a%26admin%3D1&h=1%26b%3D2&q")),
+            (shop, "/$2$9?", "/shop/a?q", Some("/a")),
+            ("/shop", "/", "/shop/a/b", Some("/")),
+            ("/shop(.*)", "/public/$1", "/shop../secret", None),
+        ] {
             let settings = Settings::new("d", [("nginx.ingress.kubernetes.io/rewrite-target", to)]);
             let pattern = settings.pattern(path, "Prefix").unwrap().unwrap();
             let request = http::Request::get(requested).header("host", "h").header("x-a", "1&b=2").body(()).unwrap();
@@ -132,15 +142,8 @@ mod tests {
                 groups: &pattern.groups(&decoded(request.uri().path())),
             };
             let found = variables.rewrite(&settings.behavior.rewrite.unwrap()).ok();
-            assert_eq!(found.as_ref().map(PathAndQuery::as_str), expect, "{path} {to} {requested}");
-        };
-        let shop = "/shop(/|$)(.*)";
-        check(shop, "/$2", "/shop", Some("/"));
-        check(shop, "/$2", "/SHOP//a/b?q=%20", Some("/a/b?q=%20"));
-        check(shop, "$2", "/shop/a%20b%3Fc%0d%0a%25$1%C3%BC", Some("/a%20b%3Fc%0D%0A%25$1%C3%BC"));
-        check(shop, "/i.php?p=$2&h=${http_x_a}", "/shop/a&admin=1?q", Some("/i.php?p=a%26admin%3D1&h=1%26b%3D2&q"));
-        check(shop, "/$2$9?", "/shop/a?q", Some("/a"));
-        check("/shop", "/", "/shop/a/b", Some("/"));
-        check("/shop(.*)", "/public/$1", "/shop../secret", None);
+
+            assert_eq!(found.as_ref().map(PathAndQuery::as_str), expected, "{path} {to} {requested}");
+        }
     }
 }

@@ -257,8 +257,10 @@ mod tests {
 
     #[tokio::test]
     async fn client_is_disconnected_after_pod_closes() {
-        let ((_silent, client), (_, pod)) = (tokio::io::duplex(8), tokio::io::duplex(8));
-        let ended = timeout(Duration::from_secs(30), copy_both(client, pod, Duration::from_millis(10))).await;
-        assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let (_silent, client) = tokio::io::duplex(8);
+        let (_, pod) = tokio::io::duplex(8);
+        let result = timeout(Duration::from_secs(30), copy_both(client, pod, Duration::from_millis(10))).await;
+
+        assert_eq!(result.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

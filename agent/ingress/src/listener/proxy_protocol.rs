@@ -52,11 +52,12 @@ mod tests {
 
     #[tokio::test]
     async fn reads_client_address_without_consuming_request() {
-        let check = async |header: &[u8], expect: Option<&str>| {
+        let check = async |header: &[u8], expected: Option<&str>| {
             let mut stream = &[header, b"GET"].concat()[..];
             let found = read_client_address(&mut stream, [10, 0, 0, 1].into()).await.map(|ip| ip.to_string());
-            assert!(found.as_deref() == expect && (expect.is_none() || stream == b"GET"), "{header:?}: {found:?}");
+            assert!(found.as_deref() == expected && (expected.is_none() || stream == b"GET"), "{header:?}: {found:?}");
         };
+
         let binary = |command: u8, length: u8| {
             [v2::PROTOCOL_PREFIX, &[command, 0x11, 0, length, 192, 0, 2, 7, 10, 0, 0, 2, 0, 9, 0, 80]].concat()
         };
@@ -65,6 +66,7 @@ mod tests {
         check(SHORTEST_HEADER, Some("10.0.0.1")).await;
         check(&binary(0x21, 12), Some("192.0.2.7")).await;
         check(&binary(0x20, 12), Some("10.0.0.1")).await;
+
         for bad in [&binary(0x21, 99)[..], &binary(0x21, 2), b"GET / HTTP/1.1\r\n", &[b'P'; 200], b""] {
             check(bad, None).await;
         }

@@ -110,10 +110,12 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let client = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
         let new = Sockets::inherit(old.open().iter().map(|fd| fd.try_clone().unwrap()).collect());
+
         drop((listener, registration));
         assert!(old.open().is_empty());
         assert!(new.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into()).is_none());
         assert!(new.claim(SockType::Stream, (Ipv4Addr::LOCALHOST, port).into()).is_none());
+
         let (_, from) = new.listen(port).unwrap().0.accept().await.unwrap();
         assert_eq!(from.port(), client.local_addr().unwrap().port());
     }

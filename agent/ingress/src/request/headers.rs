@@ -249,18 +249,20 @@ mod tests {
 
     #[test]
     fn replaces_forged_forwarding_headers() {
-        let check = |sent: &[&str], more: &[&str]| {
-            let mut all = headers(sent);
+        let check = |sent: &[&str], preserved: &[&str]| {
+            let mut forwarded = headers(sent);
             let origin = ClientInfo::new(
                 "192.0.2.7".parse().unwrap(),
                 "192.0.2.1".parse().unwrap(),
                 ListenPort { port: 443, transport: Transport::Tls, has_ingresses: true },
             );
-            to_pod(&mut all, &origin, &HeaderValue::from_static("a.example:81"));
-            let mut expect: Vec<_> = FORWARDED.iter().chain(more).map(|line| line.to_string()).collect();
-            expect.sort();
-            assert_eq!(lines(&all), expect, "{sent:?}");
+            to_pod(&mut forwarded, &origin, &HeaderValue::from_static("a.example:81"));
+            let mut expected: Vec<_> = FORWARDED.iter().chain(preserved).map(|line| line.to_string()).collect();
+            expected.sort();
+
+            assert_eq!(lines(&forwarded), expected, "{sent:?}");
         };
+
         check(&[], &[]);
         check(&["host: forged", "accept: */*"], &["accept: */*"]);
         check(
@@ -282,10 +284,11 @@ mod tests {
 
     #[test]
     fn an_upgrade_needs_both_headers() {
-        let check = |sent: &[&str], expect: Option<&str>| {
+        let check = |sent: &[&str], expected: Option<&str>| {
             let found = upgrade(&headers(sent));
-            assert_eq!(found.as_ref().map(|value| value.to_str().unwrap()), expect, "{sent:?}");
+            assert_eq!(found.as_ref().map(|value| value.to_str().unwrap()), expected, "{sent:?}");
         };
+
         check(&["connection: keep-alive, Upgrade", "upgrade: websocket"], Some("websocket"));
         check(&["connection: upgrade, HTTP2-Settings", "upgrade: h2c"], None);
         check(&["connection: upgrade", "upgrade: websocket, H2C"], None);

@@ -92,28 +92,31 @@ mod tests {
 
     #[test]
     fn reads_host_from_uri_or_header() {
-        let check = |uri: &str, host: &str, expect: Result<&str, &str>| {
+        for (uri, host, expected) in [
+            ("/a?b=c", "A.Example:8080", Ok("a.example /a?b=c")),
+            ("/", "a.example.", Ok("a.example /")),
+            ("http://b.example/x", "a.example", Ok("b.example /x")),
+            ("/", "", Err("has no host")),
+            ("/", "a b", Err("invalid Host header")),
+            ("/a/../b", "a.example", Err(".. segments")),
+            ("/a/%2E%2e/b", "a.example", Err(".. segments")),
+            ("/a/.../b..", "a.example", Ok("a.example /a/.../b..")),
+        ] {
             let mut request = Request::get(uri);
             if !host.is_empty() {
                 request = request.header(HOST, host);
             }
             let found = RequestTarget::from_request(&request.body(()).unwrap());
-            let found = found.map(|asked| format!("{} {}", asked.host, asked.path)).map_err(|refusal| refusal.message);
-            match expect {
-                Ok(expect) => assert_eq!(found.unwrap(), expect, "{uri} {host}"),
+            let found =
+                found.map(|target| format!("{} {}", target.host, target.path)).map_err(|rejection| rejection.message);
+
+            match expected {
+                Ok(expected) => assert_eq!(found.unwrap(), expected, "{uri} {host}"),
                 Err(part) => {
                     assert!(found.as_ref().is_err_and(|message| message.contains(part)), "{uri} {host}: {found:?}")
                 }
             }
-        };
-        check("/a?b=c", "A.Example:8080", Ok("a.example /a?b=c"));
-        check("/", "a.example.", Ok("a.example /"));
-        check("http://b.example/x", "a.example", Ok("b.example /x"));
-        check("/", "", Err("has no host"));
-        check("/", "a b", Err("invalid Host header"));
-        check("/a/../b", "a.example", Err(".. segments"));
-        check("/a/%2E%2e/b", "a.example", Err(".. segments"));
-        check("/a/.../b..", "a.example", Ok("a.example /a/.../b.."));
+        }
     }
 
     #[test]
@@ -121,6 +124,7 @@ mod tests {
         for path in ["/a/../b", "/%2E%2e", "/..%2fb", "/a%5c..", "/..;x/b", "/./b"] {
             assert!(has_dot_segments(path), "{path}");
         }
+
         for path in ["/", "/a..b", "/.well-known/...", "/a%2fb;.."] {
             assert!(!has_dot_segments(path), "{path}");
         }

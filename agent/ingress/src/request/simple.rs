@@ -235,14 +235,17 @@ mod tests {
         let entry = ListenPort { port: 80, transport: skiff_routing::Transport::Plain, has_ingresses: true };
         let origin = ClientInfo::new([192, 0, 2, 7].into(), [192, 0, 2, 1].into(), entry);
         let mut routable = Routable::default();
+
         // The result is the rest of the input.
         let mut read = |text: &str| {
             let input = text.replace('|', "\r\n");
             let simple = routable.read(input.as_bytes(), &origin, false, &mut Vec::new())?;
             Some(input[simple.length..].to_owned())
         };
+
         assert_eq!(read("GET / HTTP/1.1|Host: a|Connection: Keep-Alive|cookie: a||next").unwrap(), "next");
         assert_eq!(read("PUT / HTTP/1.1|host: a|Content-Length: 2||hinext").unwrap(), "next");
+
         for line in [
             "GET / HTTP/1.0",
             "GET http://b/ HTTP/1.1",
@@ -252,6 +255,7 @@ mod tests {
         ] {
             assert_eq!(read(&format!("{line}|host: a||")), None, "{line}");
         }
+
         for fields in [
             "content-length: 3",
             "content-length: 2|content-length: 2",
@@ -275,6 +279,7 @@ mod tests {
         ] {
             assert_eq!(read(&format!("PUT / HTTP/1.1|host: a|{fields}||hi")), None, "{fields}");
         }
+
         for text in ["GET / HTTP/1.1|host: a|", "GET / HTTP/1.1||", "GET / HTTP/1.1|host: a b||"] {
             assert_eq!(read(text), None, "{text}");
         }

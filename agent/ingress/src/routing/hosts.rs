@@ -61,19 +61,21 @@ mod tests {
 
     #[test]
     fn tls_applies_only_to_own_hosts() {
-        let check = |hosts: &[&str], tls: Value, expect: &[(&str, Option<&str>)]| {
+        let check = |hosts: &[&str], tls: Value, expected: &[(&str, Option<&str>)]| {
             let rules: Vec<_> = hosts.iter().map(|host| json!({"host": host})).collect();
             let ingress = json!({"metadata": {}, "spec": {"rules": rules, "tls": tls}});
             let ingress: Ingress = skiff_json::from_value(ingress).unwrap();
-            let expect: BTreeMap<_, _> = expect.iter().map(|(host, secret)| (host.to_string(), *secret)).collect();
-            assert_eq!(with_tls(&ingress), expect, "{hosts:?} {tls}");
+            let expected: BTreeMap<_, _> = expected.iter().map(|(host, secret)| (host.to_string(), *secret)).collect();
+            assert_eq!(with_tls(&ingress), expected, "{hosts:?} {tls}");
         };
+
         let own = ("a.example", Some("s"));
         check(&["A.example"], json!([{"hosts": ["a.Example"], "secretName": "s"}]), &[own]);
         check(&["a.example"], json!([{"hosts": ["victim.example"], "secretName": "s"}]), &[]);
         check(&["a.example", "b.other"], json!([{"secretName": "s"}]), &[own, ("b.other", Some("s"))]);
         check(&["a.example", "b.other"], json!([{"hosts": ["*.example"], "secretName": "s"}]), &[own]);
         check(&["a.example"], json!([{"hosts": ["a.example"]}]), &[("a.example", None)]);
+
         let both = json!([{"hosts": ["*.example"], "secretName": "wild"}, {"hosts": ["a.example"], "secretName": "s"}]);
         check(&["a.example", "*.example"], both, &[("*.example", Some("wild")), own]);
         check(&[], json!([{"secretName": "s"}]), &[("", Some("s"))]);

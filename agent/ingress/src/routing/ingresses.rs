@@ -314,9 +314,9 @@ mod tests {
     fn ingress(second: u32, rules: &[&str], default: Option<&str>) -> Ingress {
         let backend = |name: &str| json!({"service": {"name": name, "port": {"number": 80}}});
         let rules = rules.iter().map(|rule| {
-            let words: Vec<&str> = rule.split(' ').collect();
-            let path = json!({"pathType": words[1], "path": words[2], "backend": backend(words[3])});
-            match words[0] {
+            let fields: Vec<&str> = rule.split(' ').collect();
+            let path = json!({"pathType": fields[1], "path": fields[2], "backend": backend(fields[3])});
+            match fields[0] {
                 "-" => json!({"http": {"paths": [path]}}),
                 host => json!({"host": host, "http": {"paths": [path]}}),
             }
@@ -325,8 +325,9 @@ mod tests {
         if let Some(default) = default {
             spec["defaultBackend"] = backend(default);
         }
-        let made = format!("2026-01-01T00:00:{second:02}Z");
-        let metadata = json!({"name": format!("i{second}"), "namespace": "d", "creationTimestamp": made});
+        let created_at = format!("2026-01-01T00:00:{second:02}Z");
+        let metadata = json!({"name": format!("i{second}"), "namespace": "d", "creationTimestamp": created_at});
+
         skiff_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
     }
 
@@ -340,21 +341,23 @@ mod tests {
 
     const ENTRY: ListenPort = ListenPort { port: 80, transport: skiff_routing::Transport::Plain, has_ingresses: true };
 
-    fn served(ingresses: &[Ingress]) -> Routes {
+    fn routes_for(ingresses: &[Ingress]) -> Routes {
         Routes::new(ingresses, [])
     }
 
     /// Extends the "Examples" table in the Kubernetes documentation.
     #[test]
     fn paths_match_by_segment() {
-        let check = |kind: &str, path: &str, requested: &str, expect: bool| {
-            let routes = served(&[ingress(0, &[&format!("- {kind} {path} s")], None)]);
-            assert_eq!(backend_for(&routes, &format!("h{requested}")) == "s", expect, "{kind} {path} {requested}");
+        let check = |kind: &str, path: &str, requested: &str, expected: bool| {
+            let routes = routes_for(&[ingress(0, &[&format!("- {kind} {path} s")], None)]);
+            assert_eq!(backend_for(&routes, &format!("h{requested}")) == "s", expected, "{kind} {path} {requested}");
         };
+
         for requested in ["/", "/any", "/any/more/"] {
             check("Prefix", "/", requested, true);
             check("ImplementationSpecific", "/", requested, true);
         }
+
         check("Exact", "/foo", "/foo", true);
         check("Exact", "/foo", "/bar", false);
         check("Exact", "/foo", "/foo/", false);
@@ -385,49 +388,58 @@ mod tests {
             "- Exact /aaa exact",
             "- Exact /aaa/bbb/ slash",
         ];
-        let routes = served(&[ingress(0, &rules, None)]);
-        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
-        check("h/", "root");
-        check("h/aaa", "exact");
-        check("h/aaa/", "a");
-        check("h/aaa/ccc", "a");
-        check("h/aaa/bbb", "b");
-        check("h/aaa/bbb/", "slash");
-        check("h/aaa/bbb/ccc", "b");
-        check("h/ccc", "root");
+        let routes = routes_for(&[ingress(0, &rules, None)]);
+
+        for (requested, expected) in [
+            ("h/", "root"),
+            ("h/aaa", "exact"),
+            ("h/aaa/", "a"),
+            ("h/aaa/ccc", "a"),
+            ("h/aaa/bbb", "b"),
+            ("h/aaa/bbb/", "slash"),
+            ("h/aaa/bbb/ccc", "b"),
+            ("h/ccc", "root"),
+        ] {
+            assert_eq!(backend_for(&routes, requested), expected, "{requested}");
+        }
     }
 
     #[test]
     fn exact_host_precedes_wildcard_and_hostless() {
         let rules = ["foo.example Prefix / one", "*.foo.example Prefix / wild", "www.foo.example Prefix /own www"];
         let own = ingress(0, &[rules[0], rules[1], rules[2]], Some("own"));
-        let routes = served(&[own, ingress(1, &[], Some("any")), ingress(2, &["- Exact /health health"], None)]);
-        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
-        check("foo.example/", "one");
-        check("bar.foo.example/x", "wild");
-        check("baz.bar.foo.example/x", "any");
-        check("www.foo.example/own/x", "www");
-        check("www.foo.example/x", "wild");
-        check("other.example/", "any");
-        check("other.example/health", "health");
-        check("localhost/", "any");
-        assert_eq!(backend_for(&served(&[ingress(0, &rules, None)]), "other.example/"), "-");
+        let routes = routes_for(&[own, ingress(1, &[], Some("any")), ingress(2, &["- Exact /health health"], None)]);
+
+        for (requested, expected) in [
+            ("foo.example/", "one"),
+            ("bar.foo.example/x", "wild"),
+            ("baz.bar.foo.example/x", "any"),
+            ("www.foo.example/own/x", "www"),
+            ("www.foo.example/x", "wild"),
+            ("other.example/", "any"),
+            ("other.example/health", "health"),
+            ("localhost/", "any"),
+        ] {
+            assert_eq!(backend_for(&routes, requested), expected, "{requested}");
+        }
+
+        assert_eq!(backend_for(&routes_for(&[ingress(0, &rules, None)]), "other.example/"), "-");
     }
 
     #[test]
     fn default_backend_applies_to_own_hosts() {
-        let routes = served(&[ingress(0, &["a.example Exact /x x"], Some("own"))]);
+        let routes = routes_for(&[ingress(0, &["a.example Exact /x x"], Some("own"))]);
         assert_eq!([backend_for(&routes, "a.example/y"), backend_for(&routes, "b.example/y")], ["own", "-"]);
     }
 
     #[test]
     fn older_ingress_wins_conflict() {
-        let (older, newer) =
-            (ingress(1, &["a.example Prefix /x older"], None), ingress(2, &["A.example Prefix /x/ newer"], None));
-        assert_eq!(backend_for(&served(&[newer, older]), "a.example/x"), "older");
+        let older = ingress(1, &["a.example Prefix /x older"], None);
+        let newer = ingress(2, &["A.example Prefix /x/ newer"], None);
+        assert_eq!(backend_for(&routes_for(&[newer, older]), "a.example/x"), "older");
     }
 
-    fn of(namespace: &str, mut ingress: Ingress) -> Ingress {
+    fn in_namespace(namespace: &str, mut ingress: Ingress) -> Ingress {
         ingress.metadata.namespace = Some(namespace.into());
         ingress
     }
@@ -435,13 +447,15 @@ mod tests {
     #[test]
     fn first_namespace_owns_host() {
         let victim = ingress(1, &["a.example Prefix /api api"], None);
-        let thief = ["a.example Prefix /login t", "a.example Exact /api t", "*.example Prefix / t", "- Prefix / t"];
-        let routes = served(&[victim, of("other", ingress(2, &thief, Some("t")))]);
-        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
-        check("a.example/api", "api");
-        check("a.example/login", "-");
-        check("b.example/login", "t");
-        check("c.other/", "t");
+        let hijacking_rules =
+            ["a.example Prefix /login t", "a.example Exact /api t", "*.example Prefix / t", "- Prefix / t"];
+        let routes = routes_for(&[victim, in_namespace("other", ingress(2, &hijacking_rules, Some("t")))]);
+
+        for (requested, expected) in
+            [("a.example/api", "api"), ("a.example/login", "-"), ("b.example/login", "t"), ("c.other/", "t")]
+        {
+            assert_eq!(backend_for(&routes, requested), expected, "{requested}");
+        }
     }
 
     #[test]
@@ -450,12 +464,20 @@ mod tests {
             ingress.spec.as_mut().unwrap().tls = skiff_json::from_value(tls).unwrap();
             ingress
         };
-        let check = |namespace: &str, rules: &[&str], annotation: Value, expect: bool| {
+
+        let check = |namespace: &str, rules: &[&str], annotation: Value, expected: bool| {
             let plain = ingress(1, &["a.example Prefix / web"], None);
-            let routes = served(&[plain, of(namespace, tls(ingress(2, rules, Some("x")), annotation.clone()))]);
-            assert_eq!(routes.site(ENTRY, "a.example").unwrap().has_tls, expect, "{namespace} {rules:?} {annotation}");
+            let routes =
+                routes_for(&[plain, in_namespace(namespace, tls(ingress(2, rules, Some("x")), annotation.clone()))]);
+            assert_eq!(
+                routes.site(ENTRY, "a.example").unwrap().has_tls,
+                expected,
+                "{namespace} {rules:?} {annotation}"
+            );
         };
-        let (any, named) = (json!([{"secretName": "s"}]), json!([{"secretName": "s", "hosts": ["a.example"]}]));
+
+        let any = json!([{"secretName": "s"}]);
+        let named = json!([{"secretName": "s", "hosts": ["a.example"]}]);
         check("other", &[], any.clone(), false);
         check("other", &[], named.clone(), false);
         check("other", &["a.example Prefix /x x"], named.clone(), false);
@@ -466,11 +488,16 @@ mod tests {
 
     #[test]
     fn annotations_set_route_options() {
-        let check = |annotations: Value, expect: (bool, u64, u64)| {
+        let check = |annotations: Value, expected: (bool, u64, u64)| {
             let ingress: Ingress = skiff_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
             let terms = Source::new(&ingress).settings.terms;
-            assert_eq!((terms.to_https, terms.body_bytes_max, terms.answer_timeout.as_secs()), expect, "{annotations}");
+            assert_eq!(
+                (terms.to_https, terms.body_bytes_max, terms.answer_timeout.as_secs()),
+                expected,
+                "{annotations}"
+            );
         };
+
         check(json!({}), (true, u64::MAX, 60));
         let all = json!({"ingress.skiff.dev/ssl-redirect": "false", "ingress.skiff.dev/body-mib-max": "2", "ingress.skiff.dev/answer-timeout-seconds": "5"});
         let endless = json!({"ingress.skiff.dev/answer-timeout-seconds": u64::MAX.to_string()});
@@ -494,16 +521,19 @@ mod tests {
 
     #[test]
     fn another_namespace_gets_neither_host_nor_certificate_without_consent() {
-        let check = |first: Ingress, expect: &str, secrets: &[&str]| {
-            let routes = served(&[with_secret(first), of("e", ingress(5, &["login.shop Prefix / login"], None))]);
-            assert_eq!(backend_for(&routes, "login.shop/"), expect);
+        let check = |first: Ingress, expected: &str, secrets: &[&str]| {
+            let routes =
+                routes_for(&[with_secret(first), in_namespace("e", ingress(5, &["login.shop Prefix / login"], None))]);
+            assert_eq!(backend_for(&routes, "login.shop/"), expected);
             assert_eq!(routes.site(ENTRY, "login.shop").unwrap().secrets, secrets);
         };
+
         let wildcard = |second| ingress(second, &["*.shop Prefix / shop"], None);
         check(wildcard(1), "shop", &["d/s"]);
         check(annotated(SHARE_WITH, "e", wildcard(1)), "login", &["d/s"]);
         check(annotated(SHARE_WITH, "e", wildcard(9)), "login", &[]);
         check(ingress(1, &[], Some("default")), "login", &[]);
+
         // An old Ingress that was edited to name the host.
         let edited = annotated(CLAIMED_AT, "login.shop=1767225609", ingress(1, &["login.shop Prefix / late"], None));
         check(edited, "login", &[]);
@@ -514,13 +544,14 @@ mod tests {
         let check = |annotation: &str, rule: &str, denied: &[&str], open: &[&str]| {
             let others = ingress(1, &["h Prefix / web", "h Prefix /admin/public web"], Some("web"));
             let key = format!("nginx.ingress.kubernetes.io/{annotation}");
-            let routes = served(&[others, annotated(&key, "x", ingress(2, &[&format!("h {rule} admin")], None))]);
-            for (paths, expect) in [(denied, "denied"), (open, "web")] {
+            let routes = routes_for(&[others, annotated(&key, "x", ingress(2, &[&format!("h {rule} admin")], None))]);
+            for (paths, expected) in [(denied, "denied"), (open, "web")] {
                 paths
                     .iter()
-                    .for_each(|path| assert_eq!(backend_for(&routes, &format!("h{path}")), expect, "{rule} {path}"));
+                    .for_each(|path| assert_eq!(backend_for(&routes, &format!("h{path}")), expected, "{rule} {path}"));
             }
         };
+
         let spellings = ["/admin", "/admin/x", "//admin", "/%61dmin", "/ADMIN", "/admin;x/y", "/admin%2fx"];
         check("auth-url", "Prefix /admin", &spellings, &["/", "/administrator", "/admin/public/x"]);
         check("auth-url", "Exact /admin", &["/admin", "/admin/"], &["/admin/x"]);
@@ -529,13 +560,15 @@ mod tests {
         check("auth-url", "ImplementationSpecific /admins?(/|$)(.*)", &spellings, &["/"]);
         check("auth-url", "ImplementationSpecific /a|/b", &["/b"], &[]);
         check("server-snippet", "Prefix /admin", &["/", "/admin/public"], &[]);
+
         let default = annotated("konghq.com/plugins", "x", ingress(1, &[], Some("admin")));
-        assert_eq!(backend_for(&served(&[default]), "h/"), "denied");
+        assert_eq!(backend_for(&routes_for(&[default]), "h/"), "denied");
     }
 
     #[test]
     fn hosts_do_not_multiply_with_shared_paths() {
         let mut random = skiff_test_support::Random::new(29);
+
         for _ in 0..3 {
             let hosts = 1000 + random.index(2048);
             let paths = 1000 + random.index(1024);
@@ -544,9 +577,10 @@ mod tests {
             let rules: Vec<_> = named.chain(shared).collect();
             let all = [with_secret(ingress(1, &rules.iter().map(String::as_str).collect::<Vec<_>>(), None))];
             let visited: usize = sites(&all).values().map(|site| site.rules().count()).sum();
+
             assert_eq!(visited, hosts + paths);
             assert_eq!(
-                ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| backend_for(&served(&all), url)),
+                ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| backend_for(&routes_for(&all), url)),
                 ["own", "shared", "shared"]
             );
         }

@@ -182,7 +182,7 @@ mod tests {
         }])
     }
 
-    fn route(name: &str, since: i64, [listener, host]: [&str; 2], when: Match) -> Part {
+    fn route(name: &str, since: i64, [listener, host]: [&str; 2], condition: Match) -> Part {
         let attachments = vec![Attachment {
             port: 80,
             listener_host: listener.into(),
@@ -190,38 +190,40 @@ mod tests {
             ..Attachment::default()
         }];
         let action = Action { source: name.into(), ..Action::default() };
-        Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![when], action }] })
+        Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![condition], action }] })
     }
 
     /// `METHOD HOST PATH HEADER...`, each header with the value 1.
-    fn check(routes: &Routes, request_line: &str, expect: &str) {
-        let words: Vec<_> = request_line.split(' ').collect();
-        let request = http::Request::builder().method(words[0]).uri(words[2]);
-        let request = words[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
-        let site = routes.site(ListenPort { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
-        let found = site.and_then(|site| site.find(words[1], &request).unwrap());
-        assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{request_line}");
+    fn check(routes: &Routes, request_line: &str, expected: &str) {
+        let fields: Vec<_> = request_line.split(' ').collect();
+        let request = http::Request::builder().method(fields[0]).uri(fields[2]);
+        let request = fields[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
+        let site = routes.site(ListenPort { port: 80, transport: Transport::Plain, has_ingresses: true }, fields[1]);
+        let found = site.and_then(|site| site.find(fields[1], &request).unwrap());
+        assert_eq!(found.map_or("-", |choice| &choice.action.source), expected, "{request_line}");
     }
 
     #[test]
     fn most_specific_rule_wins() {
-        let at = |path: &str| Match { path: path.into(), ..Match::default() };
-        let ones = |names: &[&str]| names.iter().map(|name| Pair { name: (*name).into(), value: "1".into() }).collect();
+        let prefix = |path: &str| Match { path: path.into(), ..Match::default() };
+        let pairs =
+            |names: &[&str]| names.iter().map(|name| Pair { name: (*name).into(), value: "1".into() }).collect();
         let parts = [
-            route("newer", 2, ["", ""], at("/")),
-            route("older", 1, ["", ""], at("/")),
-            route("query", 3, ["", ""], Match { query: ones(&["q", "r"]), ..at("/") }),
-            route("header", 3, ["", ""], Match { headers: ones(&["A"]), ..at("/") }),
-            route("headers", 3, ["", ""], Match { headers: ones(&["a", "b"]), ..at("/") }),
-            route("method", 3, ["", ""], Match { method: Some("PUT".into()), ..at("/") }),
-            route("last", 3, ["", ""], Match { last: Some("Say".into()), ..at("/") }),
-            route("prefix", 3, ["", ""], at("/p/")),
-            route("exact", 3, ["", ""], Match { is_exact: true, ..at("/p") }),
-            route("wild", 3, ["", "*.w"], Match { headers: ones(&["a"]), ..at("/") }),
+            route("newer", 2, ["", ""], prefix("/")),
+            route("older", 1, ["", ""], prefix("/")),
+            route("query", 3, ["", ""], Match { query: pairs(&["q", "r"]), ..prefix("/") }),
+            route("header", 3, ["", ""], Match { headers: pairs(&["A"]), ..prefix("/") }),
+            route("headers", 3, ["", ""], Match { headers: pairs(&["a", "b"]), ..prefix("/") }),
+            route("method", 3, ["", ""], Match { method: Some("PUT".into()), ..prefix("/") }),
+            route("last", 3, ["", ""], Match { last: Some("Say".into()), ..prefix("/") }),
+            route("prefix", 3, ["", ""], prefix("/p/")),
+            route("exact", 3, ["", ""], Match { is_exact: true, ..prefix("/p") }),
+            route("wild", 3, ["", "*.w"], Match { headers: pairs(&["a"]), ..prefix("/") }),
             listener("", 0),
             listener("*.own.w", 0),
         ];
         let routes = Routes::new([], &parts);
+
         check(&routes, "GET h /px b", "older");
         check(&routes, "GET h /?r=%31&q=1", "query");
         check(&routes, "GET h /?r=2&r=1&q=1", "older");
@@ -239,19 +241,21 @@ mod tests {
 
     #[test]
     fn path_regex_ranks_between_exact_and_prefix() {
-        let fitting = |all: &[(Subject, &str)]| {
-            let patterns = all.iter().map(|(subject, text)| (subject.clone(), Pattern::new(text).unwrap())).collect();
+        let regex_match = |sources: &[(Subject, &str)]| {
+            let patterns =
+                sources.iter().map(|(subject, text)| (subject.clone(), Pattern::new(text).unwrap())).collect();
             Match { patterns, ..Match::default() }
         };
+
         let parts = [
             route("any", 1, ["", ""], Match::default()),
             route("prefix", 1, ["", ""], Match { path: "/v1".into(), ..Match::default() }),
-            route("path", 2, ["", ""], fitting(&[(Subject::Path, r"/v\d")])),
+            route("path", 2, ["", ""], regex_match(&[(Subject::Path, r"/v\d")])),
             route("exact", 3, ["", ""], Match { path: "/v2".into(), is_exact: true, ..Match::default() }),
-            route("header", 3, ["", ""], fitting(&[(Subject::Header("a".into()), r"\d")])),
-            route("query", 3, ["", ""], fitting(&[(Subject::Query("q".into()), "a b+")])),
-            route("method", 3, ["", ""], fitting(&[(Subject::Method, "^Get.*")])),
-            route("call", 4, ["", ""], fitting(&[(Subject::Service, r"a\..*$"), (Subject::Method, "Get.*")])),
+            route("header", 3, ["", ""], regex_match(&[(Subject::Header("a".into()), r"\d")])),
+            route("query", 3, ["", ""], regex_match(&[(Subject::Query("q".into()), "a b+")])),
+            route("method", 3, ["", ""], regex_match(&[(Subject::Method, "^Get.*")])),
+            route("call", 4, ["", ""], regex_match(&[(Subject::Service, r"a\..*$"), (Subject::Method, "Get.*")])),
             listener("", 0),
         ];
         let routes = Routes::new([], &parts);
@@ -277,30 +281,32 @@ mod tests {
             .map(|subject| Match { patterns: vec![(subject, Pattern::new(".*a.{20}b").unwrap())], ..Match::default() });
         let literal = Match { query: vec![Pair::default(); 16], ..Match::default() };
 
-        for when in patterned.into_iter().chain([literal]) {
-            let routes = Routes::new([], &[listener("", 0), route("costly", 1, ["", ""], when.clone())]);
-            assert!(routes.listeners().next().unwrap().find("h", &request).is_err(), "{when:?}");
+        for condition in patterned.into_iter().chain([literal]) {
+            let routes = Routes::new([], &[listener("", 0), route("costly", 1, ["", ""], condition.clone())]);
+            assert!(routes.listeners().next().unwrap().find("h", &request).is_err(), "{condition:?}");
             check(&routes, "GET h /a/b?q=a h", "-");
         }
     }
 
     #[test]
     fn older_of_ingress_and_gateway_owns_host() {
-        let both = |host: &str, gateway: (&str, i64), attached: (&str, i64), expect: &str| {
+        for (host, gateway, attached, expected) in [
+            ("a.x", ("a.x", 9), ("a.x", 1), "Ingress /"),
+            ("a.x", ("*.x", 1), ("*.x", 9), "G"),
+            ("a.x", ("", 1), ("", 1), "Ingress /"),
+            ("a.x", ("", 1), ("a.x", 9), "Ingress /"),
+            ("a.x", ("", 1), ("a.x", 2), "G"),
+            ("", ("", 9), ("a.x", 9), "G"),
+            ("", ("", 1), ("b.x", 1), "Ingress /"),
+        ] {
             let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
             let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
                 "spec": {"rules": [{"host": host}], "defaultBackend": backend}});
             let parts =
                 [listener(gateway.0, gateway.1), route("G", attached.1, [gateway.0, attached.0], Match::default())];
-            check(&Routes::new([&skiff_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expect);
-        };
-        both("a.x", ("a.x", 9), ("a.x", 1), "Ingress /");
-        both("a.x", ("*.x", 1), ("*.x", 9), "G");
-        both("a.x", ("", 1), ("", 1), "Ingress /");
-        both("a.x", ("", 1), ("a.x", 9), "Ingress /");
-        both("a.x", ("", 1), ("a.x", 2), "G");
-        both("", ("", 9), ("a.x", 9), "G");
-        both("", ("", 1), ("b.x", 1), "Ingress /");
+
+            check(&Routes::new([&skiff_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expected);
+        }
     }
 
     #[test]
@@ -309,6 +315,7 @@ mod tests {
         let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
             "spec": {"rules": [{"host": "a.x"}], "defaultBackend": backend}});
         let Part::Route(mut edited) = route("G", 1, ["", "a.x"], Match::default()) else { unreachable!() };
+
         edited.attachments[0].claimed_at.insert("a.x".into(), 9);
         let routes = Routes::new([&skiff_json::from_value(ingress).unwrap()], &[listener("", 1), Part::Route(edited)]);
         check(&routes, "GET a.x /", "Ingress /");

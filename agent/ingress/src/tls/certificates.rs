@@ -127,45 +127,53 @@ mod tests {
     use skiff_routing::{Listener, Part, Protocol, Transport};
 
     fn pair(host: &str) -> PemKeyPair {
-        let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-        PemKeyPair { certificate: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
+        let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+        PemKeyPair { certificate: generated.cert.pem().into(), key: generated.signing_key.serialize_pem().into() }
     }
 
     #[test]
     fn selects_certificate_by_server_name() {
-        let (own, wild) = (pair("own"), pair("wild"));
+        let own = pair("own");
+        let wild = pair("wild");
         let broken = PemKeyPair { key: wild.key.clone(), ..own.clone() };
+
         let secret = |namespace: &str, name: &str| match (namespace, name) {
             ("d" | "e", "own") => Some(own.clone()),
             ("d", "wild") => Some(wild.clone()),
             ("d", "broken") => Some(broken.clone()),
             _ => None,
         };
+
         let tls = json!([
             {"hosts": ["a.example"], "secretName": "own"}, {"hosts": ["*.example", "a.example"], "secretName": "wild"},
             {"hosts": ["c.other"], "secretName": "broken"}, {"hosts": ["d.other"], "secretName": "gone"}, {"hosts": ["e.other"]},
         ]);
+
         let ingress = |namespace: &str, hosts: &[&str], tls: Value| -> Ingress {
             let rules: Vec<_> = hosts.iter().map(|host| json!({"host": host})).collect();
             let metadata = json!({"namespace": namespace, "name": "i"});
             skiff_json::from_value(json!({"metadata": metadata, "spec": {"rules": rules, "tls": tls}})).unwrap()
         };
+
         let hosts = ["a.example", "*.example", "c.other", "d.other", "e.other", "plain.other"];
-        let own_one = ingress("d", &hosts, tls);
+        let owner = ingress("d", &hosts, tls);
+
         // The newer Ingress cannot set TLS for the older one's host.
         let thief = json!([{"hosts": ["plain.other", "f.other", "g.other"], "secretName": "own"}]);
         let thief = ingress("e", &["plain.other", "f.other"], thief);
         let secrets = vec!["d/own".into(), "d/wild".into()];
-        let several =
+        let multi_cert_listener =
             Listener { port: 443, host: "wild".into(), protocol: Protocol::Https, secrets, ..Listener::default() };
-        let routes = Routes::new([&own_one, &thief], &[Part::Listeners(vec![several])]);
-        let all = Certificates::default().next(&routes, secret);
-        let of = |pair: &PemKeyPair| read(pair).unwrap().cert;
-        let check = |name: &str, expect: Option<&PemKeyPair>| {
+        let routes = Routes::new([&owner, &thief], &[Part::Listeners(vec![multi_cert_listener])]);
+        let certificates = Certificates::default().next(&routes, secret);
+        let chain_of = |pair: &PemKeyPair| read(pair).unwrap().cert;
+
+        let check = |name: &str, expected: Option<&PemKeyPair>| {
             let site = routes.site(ListenPort { port: 443, transport: Transport::Tls, has_ingresses: true }, name);
-            let found = site.and_then(|site| all.find(site, name, &[SignatureScheme::ECDSA_NISTP256_SHA256]));
-            assert_eq!(found.map(|found| found.cert.clone()), expect.map(of), "{name}");
+            let found = site.and_then(|site| certificates.find(site, name, &[SignatureScheme::ECDSA_NISTP256_SHA256]));
+            assert_eq!(found.map(|found| found.cert.clone()), expected.map(chain_of), "{name}");
         };
+
         check("a.example", Some(&own));
         check("b.example", Some(&wild));
         check("x.b.example", None);
@@ -176,8 +184,11 @@ mod tests {
         check("g.other", None);
         check("", None);
         check("wild", Some(&wild));
-        assert_eq!(all.invalid.keys().collect::<Vec<_>>(), ["d/broken", "d/gone"]);
-        assert!(all.invalid["d/broken"].contains("do not match"), "{:?}", all.invalid);
-        assert!(all == all.next(&routes, secret) && all != all.next(&routes, |_, _| Some(own.clone())));
+        assert_eq!(certificates.invalid.keys().collect::<Vec<_>>(), ["d/broken", "d/gone"]);
+        assert!(certificates.invalid["d/broken"].contains("do not match"), "{:?}", certificates.invalid);
+        assert!(
+            certificates == certificates.next(&routes, secret)
+                && certificates != certificates.next(&routes, |_, _| Some(own.clone()))
+        );
     }
 }

@@ -72,10 +72,11 @@ mod tests {
     #[tokio::test]
     async fn failing_hanging_or_flooding_plugin_is_an_error() {
         // The shell treats the JSON string as a word and runs the command inside it.
-        let check = async |program: &str, input: &str, within_ms, expect: &str| {
-            let said = call(program.as_ref(), &[], &input.into(), Duration::from_millis(within_ms)).await;
-            assert!(format!("{said:?}").contains(expect), "{said:?}");
+        let check = async |program: &str, input: &str, within_ms, expected: &str| {
+            let result = call(program.as_ref(), &[], &input.into(), Duration::from_millis(within_ms)).await;
+            assert!(format!("{result:?}").contains(expected), "{result:?}");
         };
+
         check("cat", "well", 60_000, r#"Ok("well")"#).await;
         check("sh", "$(sleep 100)", 50, "was killed").await;
         check("sh", "nonsense", 60_000, "127").await;

@@ -137,11 +137,14 @@ mod tests {
     #[test]
     fn plugin_receives_only_its_capabilities() {
         let offered = offered(&PodNetworkOptions::default(), &Cidr::list("10.42.1.0/24").unwrap());
-        let check = |file: Value, expect: &str| {
-            let said = ConfList::of(file)
-                .map_or_else(|why| why.to_string(), |list| list.input(&list.plugins[0], &offered, None).to_string());
-            assert!(said.contains(expect), "{said}");
+        let check = |file: Value, expected: &str| {
+            let output = ConfList::of(file).map_or_else(
+                |error| error.to_string(),
+                |list| list.input(&list.plugins[0], &offered, None).to_string(),
+            );
+            assert!(output.contains(expected), "{output}");
         };
+
         let list = |plugins: Value| json!({"cniVersion": "1.0.0", "name": "n", "plugins": plugins});
         check(list(json!([{"type": "a", "x": 1}])), r#"{"x":1,"cniVersion":"1.0.0","name":"n","type":"a"}"#);
         check(
@@ -160,6 +163,7 @@ mod tests {
         let ips = json!([{"address": "10.0.0.1/8", "interface": 0}, 7, {"address": "fd00::2/64"}, {"address": "10.0.0.2/8", "interface": 1}]);
         let result = json!({"interfaces": [{"name": "cni0"}, {"name": "eth0"}], "ips": ips});
         let found = addresses(&result, &Cidr::list("10.42.1.0/24,fd42::/64").unwrap());
+
         assert_eq!(format!("{found:?}"), "[10.0.0.2, fd00::2]");
     }
 }

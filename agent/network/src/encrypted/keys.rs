@@ -77,11 +77,14 @@ mod tests {
     #[test]
     fn claim_is_valid_only_for_its_node() {
         let pair = NodeKeyPair::from_seed([7; 32]).unwrap();
-        let (claim, public) = (pair.claim("a"), PublicKey::from(&StaticSecret::from(pair.private())));
+        let claim = pair.claim("a");
+        let public = PublicKey::from(&StaticSecret::from(pair.private()));
+
         assert_eq!(verified(&claim, "a"), Some(public.to_bytes()));
         assert_eq!(verified(&claim, "thief"), None);
-        for odd in ["", "?", &claim[..44], &"A".repeat(128)] {
-            assert_eq!(verified(odd, "a"), None);
+
+        for invalid in ["", "?", &claim[..44], &"A".repeat(128)] {
+            assert_eq!(verified(invalid, "a"), None);
         }
     }
 }

@@ -176,22 +176,30 @@ mod tests {
 
     #[test]
     fn merges_overlapping_rules() {
-        let (http, https) = (Ports::numbers(TCP, 80, 80), Ports::numbers(TCP, 443, 443));
-        let check = |lines: &[(Peers, Ports)], expect: Option<&[(Peers, Ports)]>| {
-            assert_eq!(union(lines).as_deref(), expect, "{lines:?}");
+        let http = Ports::numbers(TCP, 80, 80);
+        let https = Ports::numbers(TCP, 443, 443);
+        let check = |lines: &[(Peers, Ports)], expected: Option<&[(Peers, Ports)]>| {
+            assert_eq!(union(lines).as_deref(), expected, "{lines:?}");
         };
+
         check(&[], Some(&[]));
         check(&[(Peers::Any, Ports::All), (group("a"), http.clone())], None);
+
         let all = ["0.0.0.0/1", "128.0.0.0/1", "::/0"].map(|text| (block(text, &[]), Ports::All));
         check(&all, None);
+
         // An entire IP family is not the same as all peers.
         check(&all[..2], Some(&[(block("0.0.0.0/0", &[]), Ports::All)]));
         check(&all[2..], Some(&all[2..]));
+
         let both = Ports::Numbers(TCP, vec![(80, 80), (443, 443)]);
         check(&[(group("a"), https.clone()), (group("a"), http.clone())], Some(&[(group("a"), both)]));
         check(&[(group("a"), http.clone()), (group("a"), Ports::All)], Some(&[(group("a"), Ports::All)]));
-        let (high, low) = (block("10.1.0.0/16", &[]), block("10.0.0.0/16", &[]));
+
+        let high = block("10.1.0.0/16", &[]);
+        let low = block("10.0.0.0/16", &[]);
         check(&[(high, http.clone()), (low, http.clone())], Some(&[(block("10.0.0.0/15", &[]), http.clone())]));
+
         // The exceptions cover the entire block.
         check(&[(block("10.0.0.0/8", &["10.0.0.0/9", "10.128.0.0/9"]), http)], Some(&[]));
     }

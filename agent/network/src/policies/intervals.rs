@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn merges_adjacent_intervals() {
-        let check = |all: &[Interval], expect: &[Interval]| assert_eq!(merged(all.to_vec()), expect, "{all:?}");
+        let check = |intervals: &[Interval], expected: &[Interval]| {
+            assert_eq!(merged(intervals.to_vec()), expected, "{intervals:?}")
+        };
         check(&[], &[]);
         check(&[(5, 9), (1, 2), (3, 3)], &[(1, 3), (5, 9)]);
         check(&[(1, 9), (2, 3)], &[(1, 9)]);
@@ -67,9 +69,10 @@ mod tests {
 
     #[test]
     fn subtracts_exceptions() {
-        let check = |range, except: &[Interval], expect: &[Interval]| {
-            assert_eq!(without(range, except.to_vec()), expect, "{range:?} without {except:?}");
+        let check = |range, except: &[Interval], expected: &[Interval]| {
+            assert_eq!(without(range, except.to_vec()), expected, "{range:?} without {except:?}");
         };
+
         check((10, 20), &[], &[(10, 20)]);
         check((10, 20), &[(12, 13), (15, 15)], &[(10, 11), (14, 14), (16, 20)]);
         check((10, 20), &[(0, 10), (20, 30)], &[(11, 19)]);

@@ -157,8 +157,8 @@ mod tests {
 
     /// Pods that allow ingress from one group.
     fn policies(pods: u32, peers: std::ops::Range<u32>) -> Policies {
-        let line = AllowRule { peers: Peers::Group("g".into()), ports: Ports::All };
-        let ingress = AllowList::union([line]).map(Arc::new);
+        let rule = AllowRule { peers: Peers::Group("g".into()), ports: Ports::All };
+        let ingress = AllowList::union([rule]).map(Arc::new);
         let mut policies = Policies::default();
         for n in 0..pods {
             policies.set_pod(&n.to_string(), Some(Isolation { ingress: ingress.clone(), egress: None }));
@@ -180,23 +180,25 @@ mod tests {
             change(&mut batch, from, to);
             batch.len()
         };
-        let of = |pods, peers| program(&policies(pods, peers), pods);
-        let all = of(50, 0..100);
-        assert_eq!(cost(&all, &all), 0);
-        assert_eq!(cost(&all, &of(50, 0..101)), 1, "a peer more");
-        assert_eq!(cost(&all, &of(50, 1..101)), 2, "another peer");
-        assert_eq!(cost(&all, &of(51, 0..100)), 2, "a pod more, and itself");
-        assert_eq!(cost(&all, &Program::default()), 1, "the table is deleted");
-        assert_eq!(all.chains.len(), 1, "pods for which the same holds share a chain");
+
+        let build = |pods, peers| program(&policies(pods, peers), pods);
+        let base = build(50, 0..100);
+        assert_eq!(cost(&base, &base), 0);
+        assert_eq!(cost(&base, &build(50, 0..101)), 1, "one peer is added");
+        assert_eq!(cost(&base, &build(50, 1..101)), 2, "one peer is replaced");
+        assert_eq!(cost(&base, &build(51, 0..100)), 2, "one pod is added, with its rule for traffic from itself");
+        assert_eq!(cost(&base, &Program::default()), 1, "the table is deleted");
+        assert_eq!(base.chains.len(), 1, "pods with the same policy share a chain");
     }
 
     #[test]
     fn unknown_pod_is_denied_all_traffic() {
-        let check = |known: bool, expect: usize| {
+        let check = |known: bool, expected: usize| {
             let mut policies = Policies::default();
             policies.set_pod("0", known.then(Isolation::default));
-            assert_eq!(program(&policies, 1).elements.len(), expect);
+            assert_eq!(program(&policies, 1).elements.len(), expected);
         };
+
         check(true, 0);
         check(false, 2);
     }

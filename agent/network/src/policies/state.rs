@@ -102,15 +102,18 @@ mod tests {
         let part =
             |text: &str| -> BTreeSet<Member> { text.split_terminator(' ').map(|m| m.parse().unwrap()).collect() };
         let mut policies = Policies::default();
-        let mut check = |before: &str, after: &str, expect: &str| {
+
+        for (before, after, expected) in [
+            ("", "10.42.1.5 10.42.1.6", "10.42.1.5 10.42.1.6"),
+            ("", "10.42.1.5", "10.42.1.5 10.42.1.6"),
+            ("10.42.1.5 10.42.1.6", "", "10.42.1.5"),
+            ("10.42.1.5", "10.42.2.5:8080", "10.42.2.5:8080"),
+            ("10.42.2.5:8080", "", ""),
+        ] {
             policies.change_group("g", &part(before), &part(after));
-            assert_eq!(policies.group("g").keys().copied().collect::<BTreeSet<_>>(), part(expect));
-        };
-        check("", "10.42.1.5 10.42.1.6", "10.42.1.5 10.42.1.6");
-        check("", "10.42.1.5", "10.42.1.5 10.42.1.6");
-        check("10.42.1.5 10.42.1.6", "", "10.42.1.5");
-        check("10.42.1.5", "10.42.2.5:8080", "10.42.2.5:8080");
-        check("10.42.2.5:8080", "", "");
+            assert_eq!(policies.group("g").keys().copied().collect::<BTreeSet<_>>(), part(expected));
+        }
+
         assert_eq!(policies, Policies::default());
         assert!("10.42.1".parse::<Member>().is_err() && "[fd00::1]:80".parse::<Member>().is_ok_and(|m| m.port == 80));
     }

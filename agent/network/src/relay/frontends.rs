@@ -93,32 +93,36 @@ mod tests {
     #[test]
     fn chooses_endpoint_by_frontend_and_client() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let only =
+        let single_endpoint =
             |port| EndpointSet { endpoints: vec![Endpoint { ip: ip("10.42.0.2"), port }], has_remote_endpoints: false };
         let port = ServicePort {
             cluster_ips: vec![ip("10.43.0.5"), ip("10.43.0.10")],
             balancer_ips: vec![ip("192.0.2.9")],
             allowed: Some(vec!["198.51.100.0/24".parse().unwrap()]),
             node_port: Some(30080),
-            inside: only(1),
-            outside: only(2),
+            inside: single_endpoint(1),
+            outside: single_endpoint(2),
             preserve_client_ip: true,
             ..ServicePort::default()
         };
-        let (mut state, protocol) = (ServiceState::default(), Protocol::Tcp);
+        let mut state = ServiceState::default();
+        let protocol = Protocol::Tcp;
+
         state.insert(PortKey { namespace: "d".into(), service: "s".into(), protocol, port: 80 }, port);
         let program = Program::default().next(&state, [], &["10.42.0.0/16".parse().unwrap()]);
-        let doors = Frontends::of(program, ip("192.0.2.1"), Some(ip("10.43.0.10")));
-        let check = |address: &str, client: &str, expect: Option<u16>| {
-            let to = doors.choose(Frontend { protocol, address: address.parse().unwrap() }, ip(client), 7);
-            assert_eq!(to.map(|to| to.port), expect, "{client} to {address}");
-        };
-        check("10.43.0.5:80", "10.42.1.1", Some(1));
-        check("10.43.0.10:80", "10.42.1.1", None);
-        check("192.0.2.1:30080", "10.42.1.1", Some(1));
-        check("192.0.2.1:30080", "192.0.2.1", Some(1));
-        check("192.0.2.1:30080", "203.0.113.1", Some(2));
-        check("192.0.2.9:80", "198.51.100.1", Some(2));
-        check("192.0.2.9:80", "203.0.113.1", None);
+        let frontends = Frontends::of(program, ip("192.0.2.1"), Some(ip("10.43.0.10")));
+
+        for (address, client, expected) in [
+            ("10.43.0.5:80", "10.42.1.1", Some(1)),
+            ("10.43.0.10:80", "10.42.1.1", None),
+            ("192.0.2.1:30080", "10.42.1.1", Some(1)),
+            ("192.0.2.1:30080", "192.0.2.1", Some(1)),
+            ("192.0.2.1:30080", "203.0.113.1", Some(2)),
+            ("192.0.2.9:80", "198.51.100.1", Some(2)),
+            ("192.0.2.9:80", "203.0.113.1", None),
+        ] {
+            let endpoint = frontends.choose(Frontend { protocol, address: address.parse().unwrap() }, ip(client), 7);
+            assert_eq!(endpoint.map(|endpoint| endpoint.port), expected, "{client} to {address}");
+        }
     }
 }

@@ -118,20 +118,22 @@ mod tests {
             let json = json.to_string().into_bytes().into();
             Object { resource: resource.into(), name: name.into(), json, ..Object::default() }
         };
+
         let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
         let ingress = object("ingresses", "i", json!({"metadata": {}, "spec": {"defaultBackend": backend}}));
-        let (mut table, mut now) = (Table::default(), Tables::default());
+        let mut table = Table::default();
+        let mut now = Tables::default();
         now.apply(&[ingress], 1, true);
-        let mut check = |labels: Value, expect: bool| {
+
+        for (labels, expected) in
+            [(json!({}), true), (json!({EXCLUDED: ""}), false), (json!({}), true), (json!({WITHHELD: ""}), false)]
+        {
             let before = now.clone();
             let node = json!({"metadata": {"labels": labels, "annotations": {PORTS: "80,443"}}});
             now.apply(&[object("nodes", "n", node)], 2, false);
             update_table(&mut table, &before, &now, &BTreeSet::new(), "n");
-            assert_eq!(table.routes.has_ingresses(), expect, "{labels}");
-        };
-        check(json!({}), true);
-        check(json!({EXCLUDED: ""}), false);
-        check(json!({}), true);
-        check(json!({WITHHELD: ""}), false);
+
+            assert_eq!(table.routes.has_ingresses(), expected, "{labels}");
+        }
     }
 }

@@ -191,8 +191,9 @@ mod tests {
 
     #[test]
     fn only_secrets_with_a_certificate_leave_the_agent() {
-        let with = |data: Value| {
-            let (mut tables, json) = (Tables::default(), json!({"metadata": {}, "data": data}).to_string().into());
+        let tables_with_secret = |data: Value| {
+            let mut tables = Tables::default();
+            let json = json!({"metadata": {}, "data": data}).to_string().into();
             tables.apply(
                 &[Object { resource: "secrets".into(), name: "s".into(), json, ..Object::default() }],
                 1,
@@ -200,7 +201,9 @@ mod tests {
             );
             tables
         };
-        let (password, tls) = (with(json!({"password": "eA=="})), with(json!({"tls.crt": "eA==", "tls.key": "eA=="})));
+
+        let password = tables_with_secret(json!({"password": "eA=="}));
+        let tls = tables_with_secret(json!({"tls.crt": "eA==", "tls.key": "eA=="}));
         let sent = |before: Option<&Tables>, now: &Tables| -> Vec<bool> {
             Update::between(before, now).objects.iter().map(|object| !object.json.is_empty()).collect()
         };

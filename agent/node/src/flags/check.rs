@@ -72,14 +72,16 @@ mod tests {
 
     #[test]
     fn reports_only_changed_flags_that_the_node_lacks() {
-        let check = |joined: Option<&str>, actual: &[&str], wanted: &[&str], expect: &[&str]| {
+        let check = |joined: Option<&str>, actual: &[&str], wanted: &[&str], expected: &[&str]| {
             let actual: Vec<_> = actual.iter().map(|text| taints::parse(text).unwrap()).collect();
             let node =
                 json!({"metadata": {"name": "n", "annotations": {JOIN_TAINTS: joined}}, "spec": {"taints": actual}});
             let wanted: Vec<_> = wanted.iter().map(ToString::to_string).collect();
             let found = differences(&node, &wanted, &[]);
-            assert_eq!(found.iter().map(|text| text.split('`').nth(1).unwrap()).collect::<Vec<_>>(), expect);
+
+            assert_eq!(found.iter().map(|text| text.split('`').nth(1).unwrap()).collect::<Vec<_>>(), expected);
         };
+
         let taint = "a=b:NoSchedule";
         check(Some(taint), &[taint], &[taint], &[]);
         check(Some(taint), &[], &[taint], &[]);

@@ -73,9 +73,8 @@ mod tests {
     }
 
     fn read(args: &[String]) -> Result<PressureConfig, String> {
-        let line =
-            TestCli::try_parse_from([&["agent".to_owned()], args].concat()).map_err(|error| error.to_string())?;
-        line.pressure.config().map_err(|error| error.to_string())
+        let cli = TestCli::try_parse_from([&["agent".to_owned()], args].concat()).map_err(|error| error.to_string())?;
+        cli.pressure.config().map_err(|error| error.to_string())
     }
 
     #[test]
@@ -85,16 +84,18 @@ mod tests {
             read(&["--eviction-hard=", "--image-gc-high-threshold=100"].map(String::from)),
             Ok(PressureConfig::none())
         );
-        let check = |word: &str, expect: &str| {
-            let why = read(&[word.to_owned()]).unwrap_err();
-            assert!(why.contains(expect), "{word}: {why}");
-        };
-        check("--eviction-hard=memory.free<1Gi", "\"memory.free\" is not a signal; use one of memory.available");
-        check("--eviction-hard=memory.available<much", "\"much\" is not a valid threshold for memory.available");
-        check("--eviction-soft=memory.available<1Gi", "without a grace period");
-        check("--eviction-soft-grace-period=memory.available=-1s", "is not SIGNAL=DURATION");
-        check("--image-gc-high-threshold=101", "101 is not in 0..=100");
-        check("--image-gc-high-threshold=80", "--image-gc-low-threshold 80 must be less than");
-        check("--eviction-pressure-transition-period=-5m", "must not be negative");
+
+        for (flag, expected) in [
+            ("--eviction-hard=memory.free<1Gi", "\"memory.free\" is not a signal; use one of memory.available"),
+            ("--eviction-hard=memory.available<much", "\"much\" is not a valid threshold for memory.available"),
+            ("--eviction-soft=memory.available<1Gi", "without a grace period"),
+            ("--eviction-soft-grace-period=memory.available=-1s", "is not SIGNAL=DURATION"),
+            ("--image-gc-high-threshold=101", "101 is not in 0..=100"),
+            ("--image-gc-high-threshold=80", "--image-gc-low-threshold 80 must be less than"),
+            ("--eviction-pressure-transition-period=-5m", "must not be negative"),
+        ] {
+            let error = read(&[flag.to_owned()]).unwrap_err();
+            assert!(error.contains(expected), "{flag}: {error}");
+        }
     }
 }

@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn only_whole_path_segments_select_a_subresource() {
-        for (path, expect) in [
+        for (path, expected) in [
             ("/metrics/cadvisor", "metrics"),
             ("/stats/summary", "stats"),
             ("/pods/", "pods proxy"),
@@ -151,7 +151,7 @@ mod tests {
             ("//metrics", "proxy"),
             ("/containerLogs/metrics/p/c", "proxy"),
         ] {
-            assert_eq!(subresources(path).join(" "), expect, "{path}");
+            assert_eq!(subresources(path).join(" "), expected, "{path}");
         }
     }
 }

@@ -336,9 +336,9 @@ mod tests {
             client::handshake(TokioIo::new(connect(kubelet.routes()))).await.expect("a connection");
         tokio::spawn(connection);
         let request = Request::get(path).header("host", "n1").body(Body::empty()).expect("a request");
-        let answer = sender.send_request(request).await.expect("a response");
-        let code = answer.status().as_u16();
-        let body = answer.into_body().collect().await.expect("a body").to_bytes();
+        let response = sender.send_request(request).await.expect("a response");
+        let code = response.status().as_u16();
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&body).into_owned())
     }
 
@@ -352,10 +352,12 @@ mod tests {
             Arc::new(|| Box::pin(async { ([0, 0, 7, 0, 0, 0], Vec::new()) })),
             Router::new(),
         );
+
         let check = async |path: &str, code: u16, part: &str| {
             let (found, text) = get_path(&kubelet, path).await;
             assert!(found == code && text.contains(part), "{path}: {found} {text}");
         };
+
         check("/healthz", 200, "ok").await;
         check("/healthz/syncloop", 404, "").await;
         check("/pods", 200, "\"kind\":\"PodList\"").await;

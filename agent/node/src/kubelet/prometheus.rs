@@ -123,9 +123,12 @@ mod tests {
     fn formats_resource_metrics() {
         let stats = Stats { cpu_usage_us: 1_500_000, memory_bytes: 20, working_set_bytes: 10, pids: 1 };
         let containers = vec![ContainerSample { name: "main".into(), started_ms: 2500, stats }];
-        let (namespace, name, uid) = ("default".into(), "web".into(), "u".into());
+        let namespace = "default".into();
+        let name = "web".into();
+        let uid = "u".into();
         let pods = vec![PodSample { namespace, name, uid, start_ms: 0, stats, containers }];
         let text = resources(&UsageSample { at_ms: 9000, node: NodeSample::default(), pods });
+
         for line in [
             "# TYPE container_cpu_usage_seconds_total counter",
             "container_cpu_usage_seconds_total{container=\"main\",namespace=\"default\",pod=\"web\"} 1.5 9000",

@@ -118,7 +118,7 @@ mod tests {
     fn parses_proc_stat_and_meminfo() {
         let stat = "cpu  100 10 50 9000 300 5 6 7 90 0\ncpu0 1 1 1 1\nbtime 1700000000\n";
         let memory = "MemTotal:  1000 kB\nMemFree:  300 kB\nInactive:  500 kB\nInactive(file):  200 kB\n";
-        let expect = NodeSample {
+        let expected = NodeSample {
             boot_ms: 1_700_000_000_000,
             cpu_usage_us: 178 * TICK_US,
             memory_bytes: 1000 << 10,
@@ -126,7 +126,8 @@ mod tests {
             working_set_bytes: 500 << 10,
             disk: [0; 4],
         };
-        assert_eq!(NodeSample::read(stat, memory), expect);
+
+        assert_eq!(NodeSample::read(stat, memory), expected);
         assert_eq!(NodeSample::read("", "odd"), NodeSample::default());
     }
 }

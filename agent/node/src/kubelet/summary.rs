@@ -125,7 +125,9 @@ mod tests {
     fn sample(at_ms: u64, cpu_usage_us: u64, started_ms: u64) -> UsageSample {
         let stats = Stats { cpu_usage_us, memory_bytes: 20, working_set_bytes: 10, pids: 3 };
         let containers = vec![ContainerSample { name: "main".into(), started_ms, stats }];
-        let (namespace, name, uid) = ("default".into(), "web".into(), "u1".into());
+        let namespace = "default".into();
+        let name = "web".into();
+        let uid = "u1".into();
         let pods = vec![PodSample { namespace, name, uid, start_ms: 1000, stats, containers }];
         UsageSample { at_ms, node: NodeSample { cpu_usage_us: cpu_usage_us * 2, ..NodeSample::default() }, pods }
     }
@@ -133,27 +135,30 @@ mod tests {
     #[test]
     fn rate_needs_two_samples() {
         let rates = CpuRates::default();
-        let rate = |figures: &UsageSample| {
-            let summary = of("n1", figures, &rates.of(figures));
-            let of = |pointer: &str| summary.pointer(pointer).and_then(Value::as_u64);
+        let rate = |usage: &UsageSample| {
+            let summary = of("n1", usage, &rates.of(usage));
+            let field = |pointer: &str| summary.pointer(pointer).and_then(Value::as_u64);
             [
-                of("/node/cpu/usageNanoCores"),
-                of("/pods/0/cpu/usageNanoCores"),
-                of("/pods/0/containers/0/cpu/usageNanoCores"),
+                field("/node/cpu/usageNanoCores"),
+                field("/pods/0/cpu/usageNanoCores"),
+                field("/pods/0/containers/0/cpu/usageNanoCores"),
             ]
         };
+
         assert_eq!(rate(&sample(10_000, 0, 1)), [None; 3]);
         // Half a core for two seconds.
         assert_eq!(rate(&sample(12_000, 1_000_000, 1)), [Some(1_000_000_000), Some(500_000_000), Some(500_000_000)]);
+
         // After a restart, the container's counter starts over.
         assert_eq!(rate(&sample(20_000, 1_000_000, 15_000)), [Some(200_000_000), Some(100_000_000), None]);
-        assert_eq!(rate(&sample(900_000, 2_000_000, 1)), [None; 3], "long ago");
+        assert_eq!(rate(&sample(900_000, 2_000_000, 1)), [None; 3], "the previous sample is too old");
     }
 
     #[test]
     fn summary_has_expected_fields() {
         let summary = of("n1", &sample(12_000, 1_500_000, 2000), &CpuCounters::new());
         let container = &summary["pods"][0]["containers"][0];
+
         assert_eq!(container["cpu"]["usageCoreNanoSeconds"], 1_500_000_000_u64);
         assert_eq!(
             (&container["memory"]["workingSetBytes"], &container["startTime"]),

@@ -72,11 +72,12 @@ mod tests {
             };
             UsageSample { at_ms, pods: vec![pod], ..UsageSample::default() }
         };
+
         let rates = CpuRates::default();
-        let told = |sample: &UsageSample| {
+        let cpu_nano = |sample: &UsageSample| {
             usage(sample, &rates.of(sample), 10_000).pods[0].containers[0].used.unwrap().cpu_nano
         };
-        assert_eq!(told(&sample(3_000, 1_000_000)), 500_000_000, "half a core for two seconds");
-        assert_eq!(told(&sample(13_000, 2_000_000)), 100_000_000);
+        assert_eq!(cpu_nano(&sample(3_000, 1_000_000)), 500_000_000, "half a core for two seconds");
+        assert_eq!(cpu_nano(&sample(13_000, 2_000_000)), 100_000_000);
     }
 }

@@ -110,10 +110,11 @@ mod tests {
 
     #[test]
     fn uses_gateway_only_for_identifiable_servers() {
-        let check = |given: &str, server: &str, advertised: &[&str], expect: bool| {
+        let check = |given: &str, server: &str, advertised: &[&str], expected: bool| {
             let advertised: Vec<_> = advertised.iter().map(ToString::to_string).collect();
-            assert_eq!(Gateway::new(given.into()).target(server, &advertised).is_some(), expect, "{given} {server}");
+            assert_eq!(Gateway::new(given.into()).target(server, &advertised).is_some(), expected, "{given} {server}");
         };
+
         let two = ["192.0.2.1:6443", "192.0.2.2:6443"];
         check("lb.example:6443", two[1], &two, true);
         check(two[0], two[1], &two, false);

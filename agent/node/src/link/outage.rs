@@ -64,26 +64,32 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_once_when_every_server_has_failed() {
-        let (mut outage, all) = (Outage::default(), ["a".to_owned(), "b".to_owned()]);
-        assert_eq!(outage.fail("a", "closed".into(), &all), None);
+        let mut outage = Outage::default();
+        let servers = ["a".to_owned(), "b".to_owned()];
+
+        assert_eq!(outage.fail("a", "closed".into(), &servers), None);
         assert!(!outage.end(), "a failover to another server is no outage");
-        assert_eq!(outage.fail("b", "closed".into(), &all), None);
-        assert_eq!(outage.fail("a", "timed out".into(), &all), None);
-        assert_eq!(outage.fail("b", "refused".into(), &all).as_deref(), Some("a: timed out; b: refused"));
-        assert_eq!(outage.fail("a", "refused".into(), &all), None);
+        assert_eq!(outage.fail("b", "closed".into(), &servers), None);
+        assert_eq!(outage.fail("a", "timed out".into(), &servers), None);
+        assert_eq!(outage.fail("b", "refused".into(), &servers).as_deref(), Some("a: timed out; b: refused"));
+        assert_eq!(outage.fail("a", "refused".into(), &servers), None);
         assert!(outage.end() && !outage.end());
     }
 
     #[test]
     fn accepts_older_state_only_without_newer_server() {
-        let (mut outage, all) = (Outage::default(), ["restored".to_owned(), "dead".to_owned()]);
+        let mut outage = Outage::default();
+        let servers = ["restored".to_owned(), "dead".to_owned()];
+
         for _ in 0..BEHIND_MIN {
-            outage.fail("restored", "behind".into(), &all);
-            assert!(!outage.note_behind(&all) && !outage.is_restored(&all), "the other one has not been tried");
+            outage.fail("restored", "behind".into(), &servers);
+            assert!(!outage.note_behind(&servers) && !outage.is_restored(&servers), "the other one has not been tried");
         }
-        outage.fail("dead", "timed out".into(), &all);
-        assert!(outage.is_restored(&all));
+
+        outage.fail("dead", "timed out".into(), &servers);
+        assert!(outage.is_restored(&servers));
+
         outage.end();
-        assert!(!outage.is_restored(&all));
+        assert!(!outage.is_restored(&servers));
     }
 }

@@ -110,14 +110,14 @@ mod tests {
     use std::sync::Arc;
 
     fn sent(outbox: &mut Outbox) -> String {
-        let word = |message: Message| match message {
+        let describe = |message: Message| match message {
             Message::PodStatus(pod) => format!("{} {}", pod.uid, String::from_utf8_lossy(&pod.status_json)),
             Message::PodGone(pod) => format!("{} gone", pod.uid),
             Message::VolumeGone(volume) => format!("{} gone", volume.uid),
             Message::Event(event) => event.reason,
             other => panic!("{other:?}"),
         };
-        outbox.take().into_iter().map(word).collect::<Vec<_>>().join(", ")
+        outbox.take().into_iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
     fn status(uid: &str, status: &'static str) -> pb::PodStatus {
@@ -148,33 +148,40 @@ mod tests {
         outbox.pod_is_gone(pb::PodGone { uid: "q".into(), ..Default::default() });
         outbox.volume_is_gone(pb::VolumeGone { uid: "v".into(), ..Default::default() });
         outbox.push(queued("Pulled".into()));
+
         assert_eq!(sent(&mut outbox), "Pulled, p 2, q gone, v gone");
         assert_eq!(sent(&mut outbox), "");
+
         outbox.start_session();
         assert_eq!(sent(&mut outbox), "p 2, q gone, v gone", "each update is sent once");
     }
 
     #[test]
     fn retains_entries_for_known_pods_only() {
-        let check = |pods: &[(&str, &str)], named: &[&str], expect: &str| {
+        let check = |pods: &[(&str, &str)], changed: &[&str], expected: &str| {
             let mut outbox = Outbox::default();
             outbox.set_status(status("p", "1"));
             outbox.pod_is_gone(pb::PodGone { uid: "q".into(), ..Default::default() });
             sent(&mut outbox);
             let object = |uid: &&str| {
-                let (resource, namespace, name) = ("pods".into(), "a".into(), (*uid).into());
+                let resource = "pods".into();
+                let namespace = "a".into();
+                let name = (*uid).into();
                 pb::Object { resource, namespace, name, uid: (*uid).into(), ..Default::default() }
             };
-            outbox.observe(&desired_with(pods), &named.iter().map(object).collect::<Vec<_>>());
-            assert_eq!(sent(&mut outbox), "", "not before it is its turn: {pods:?} {named:?}");
+            outbox.observe(&desired_with(pods), &changed.iter().map(object).collect::<Vec<_>>());
+
+            assert_eq!(sent(&mut outbox), "", "nothing is resent before resend_overwritten: {pods:?} {changed:?}");
             outbox.resend_overwritten();
-            let now = sent(&mut outbox);
+            let resent = sent(&mut outbox);
             outbox.start_session();
-            assert_eq!(format!("{now}; {}", sent(&mut outbox)), expect, "{pods:?} {named:?}");
+            assert_eq!(format!("{resent}; {}", sent(&mut outbox)), expected, "{pods:?} {changed:?}");
         };
+
         check(&[("p", ""), ("q", "")], &["p"], "; p 1, q gone");
         check(&[("p", "")], &["q"], "; p 1");
         check(&[], &[], "; ");
+
         // An overwritten status is resent even though it has not changed.
         check(&[("p", "NodeLost"), ("q", "")], &["p"], "p 1; p 1, q gone");
         check(&[("p", "NodeLost"), ("q", "")], &[], "; p 1, q gone");
@@ -184,7 +191,8 @@ mod tests {
     fn drops_oldest_messages_first() {
         let mut outbox = Outbox::default();
         (0..QUEUE_MAX + 2).for_each(|n| outbox.push(queued(n.to_string())));
-        let told = sent(&mut outbox);
-        assert!(told.starts_with("2, 3, ") && told.ends_with(&format!(", {}", QUEUE_MAX + 1)), "{told}");
+        let messages = sent(&mut outbox);
+
+        assert!(messages.starts_with("2, 3, ") && messages.ends_with(&format!(", {}", QUEUE_MAX + 1)), "{messages}");
     }
 }

@@ -64,15 +64,20 @@ mod tests {
 
     #[test]
     fn corrections_are_rate_limited() {
-        let (mut corrections, begun) = (StatusCorrections::default(), Instant::now());
-        let at = |ms: u64| begun + Duration::from_millis(ms);
+        let mut corrections = StatusCorrections::default();
+        let start = Instant::now();
+        let at = |ms: u64| start + Duration::from_millis(ms);
+
         corrections.schedule(at(0));
-        assert_eq!(corrections.next, Some(at(0)), "the first at once");
+        assert_eq!(corrections.next, Some(at(0)), "the first correction is immediate");
+
         corrections.mark_sent(at(5));
         assert_eq!(corrections.next, None);
+
         corrections.schedule(at(10));
         corrections.schedule(at(400));
         assert_eq!(corrections.next, Some(at(505)));
+
         corrections.mark_sent(at(505));
         corrections.schedule(at(9000));
         assert_eq!(corrections.next, Some(at(9000)));
@@ -80,7 +85,14 @@ mod tests {
 
     #[test]
     fn detects_stale_ready_condition() {
-        let check = |ready: bool, reported: &str, name: &str, expect: bool| {
+        for (ready, reported, name, expected) in [
+            (true, "True", "n", false),
+            (true, "Unknown", "n", true),
+            (true, "False", "n", true),
+            (false, "False", "n", false),
+            (false, "True", "n", true),
+            (true, "False", "other", false),
+        ] {
             let node =
                 json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": reported}]}});
             let objects = [pb::Object {
@@ -91,14 +103,9 @@ mod tests {
             }];
             let mut tables = Tables::default();
             tables.apply(&objects, 1, true);
-            assert_eq!(is_status_stale(&tables, "n", ready, &objects), expect, "{ready} and {reported} of {name}");
+
+            assert_eq!(is_status_stale(&tables, "n", ready, &objects), expected, "{ready} and {reported} of {name}");
             assert!(!is_status_stale(&tables, "n", ready, &[]), "nothing changed");
-        };
-        check(true, "True", "n", false);
-        check(true, "Unknown", "n", true);
-        check(true, "False", "n", true);
-        check(false, "False", "n", false);
-        check(false, "True", "n", true);
-        check(true, "False", "other", false);
+        }
     }
 }

@@ -86,8 +86,8 @@ mod tests {
         assert_eq!(with_token.rejected(at(1)), RemovalAction::Nothing);
         assert_eq!(with_token.rejected(at(3)), RemovalAction::Join(token.clone()));
         assert_eq!(with_token.rejected(at(4)), RemovalAction::Nothing, "the new Node may not have arrived yet");
-        assert_eq!(with_token.rejected(at(7)), RemovalAction::Report, "it was not taken in even so");
-        assert_eq!(with_token.rejected(at(9)), RemovalAction::Nothing, "once is enough");
+        assert_eq!(with_token.rejected(at(7)), RemovalAction::Report, "the node is still rejected after rejoining");
+        assert_eq!(with_token.rejected(at(9)), RemovalAction::Nothing, "the removal is reported only once");
 
         let mut removed = RejectionTracker::new(Some(token));
         removed.accepted();

@@ -356,67 +356,79 @@ mod tests {
     #[test]
     fn incremental_state_matches_full_rebuild() {
         for seed in 0..12 {
-            let mut dice = rng(seed);
-            let (mut tables, mut kept, mut servers) = (Tables::default(), empty(), Vec::new());
+            let mut random = rng(seed);
+            let mut tables = Tables::default();
+            let mut incremental = empty();
+            let mut servers = Vec::new();
             // The data plane process is updated by deltas.
-            let served = || DataPlaneState::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
-            let (mut fed, mut sent) = (served(), None);
-            let mut there: BTreeMap<(&str, &str, String), Value> = BTreeMap::new();
+            let new_data_plane = || DataPlaneState::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
+            let mut streamed = new_data_plane();
+            let mut sent = None;
+            let mut stored: BTreeMap<(&str, &str, String), Value> = BTreeMap::new();
+
             for step in 0..100 {
-                let mut news = Vec::new();
-                for _ in 0..dice(3) {
-                    let (resource, namespace, name, value) = random_object(&mut dice);
-                    let gone = dice(4) == 0;
-                    news.push(object(resource, namespace, &name, (!gone).then_some(&value)));
-                    match gone {
-                        true => drop(there.remove(&(resource, namespace, name))),
-                        false => drop(there.insert((resource, namespace, name), value)),
+                let mut delta = Vec::new();
+                for _ in 0..random(3) {
+                    let (resource, namespace, name, value) = random_object(&mut random);
+                    let is_deleted = random(4) == 0;
+                    delta.push(object(resource, namespace, &name, (!is_deleted).then_some(&value)));
+                    match is_deleted {
+                        true => drop(stored.remove(&(resource, namespace, name))),
+                        false => drop(stored.insert((resource, namespace, name), value)),
                     }
                 }
-                let all: Vec<_> = there
+
+                let all: Vec<_> = stored
                     .iter()
-                    .map(|((of, namespace, name), value)| object(of, namespace, name, Some(value)))
+                    .map(|((resource, namespace, name), value)| object(resource, namespace, name, Some(value)))
                     .collect();
-                match dice(10) {
+                match random(10) {
                     0 => tables.apply(&all, step, true),
-                    _ => tables.apply(&news, step, false),
+                    _ => tables.apply(&delta, step, false),
                 }
-                if dice(10) == 0 {
-                    servers = vec![IpAddr::from([192, 0, 2, dice(5) as u8])];
+                if random(10) == 0 {
+                    servers = vec![IpAddr::from([192, 0, 2, random(5) as u8])];
                 }
+
                 // Intermediate states may be skipped.
-                if dice(3) == 0 {
+                if random(3) == 0 {
                     continue;
                 }
-                kept.update(&tables, &servers);
-                let (mut whole, mut anew) = (Tables::default(), empty());
-                whole.apply(&all, step, true);
-                anew.update(&whole, &servers);
+                incremental.update(&tables, &servers);
+
+                let mut snapshot = Tables::default();
+                let mut rebuilt = empty();
+                snapshot.apply(&all, step, true);
+                rebuilt.update(&snapshot, &servers);
+
                 let at = format!("seed {seed}, step {step}");
-                assert_eq!(kept.rules, anew.rules, "{at}");
-                assert_eq!(kept.peers, anew.peers, "{at}");
-                assert_eq!(kept.policies, anew.policies, "{at}");
-                fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables));
-                let mut direct = served();
+                assert_eq!(incremental.rules, rebuilt.rules, "{at}");
+                assert_eq!(incremental.peers, rebuilt.peers, "{at}");
+                assert_eq!(incremental.policies, rebuilt.policies, "{at}");
+
+                streamed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables));
+                let mut direct = new_data_plane();
                 direct.apply(&Update { objects: all, is_snapshot: true, ..Update::default() });
                 // Filters are compared by identity.
-                direct.ingress.auth_filter.clone_from(&fed.ingress.auth_filter);
-                assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
+                direct.ingress.auth_filter.clone_from(&streamed.ingress.auth_filter);
+                assert_eq!((&streamed.ingress, &streamed.zone), (&direct.ingress, &direct.zone), "{at}");
             }
         }
     }
 
     #[test]
     fn external_ip_yields_to_a_load_balancer_of_another_namespace() {
-        let (mut tables, mut derived) = (Tables::default(), empty());
+        let mut tables = Tables::default();
+        let mut derived = empty();
         let spec = json!({"clusterIP": "10.43.0.1", "ports": [{"port": 80}], "externalIPs": ["198.51.100.1"]});
-        let naming = json!({"metadata": {"namespace": "a", "name": "s"}, "spec": spec});
+        let claimant = json!({"metadata": {"namespace": "a", "name": "s"}, "spec": spec});
         let balancer = json!({"metadata": {}, "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}});
-        for (namespace, service, expect) in [("a", Some(&naming), 1), ("b", Some(&balancer), 0), ("b", None, 1)] {
+
+        for (namespace, service, expected) in [("a", Some(&claimant), 1), ("b", Some(&balancer), 0), ("b", None, 1)] {
             tables.apply(&[object("services", namespace, "s", service)], 1, false);
             derived.update(&tables, &[]);
             let none = ServiceState::default();
-            assert_eq!(none.differences(&derived.rules).next().unwrap().1.unwrap().external_ips.len(), expect);
+            assert_eq!(none.differences(&derived.rules).next().unwrap().1.unwrap().external_ips.len(), expected);
         }
     }
 }

@@ -116,14 +116,17 @@ mod tests {
 
     #[test]
     fn uses_next_key_once_published() {
-        let (a, b, young) = (Some("a"), Some("b"), Duration::ZERO);
-        let check = |published, current, next, age, expect| assert_eq!(step(published, current, next, age), expect);
-        check(None, None, None, young, RotationStep::PublishNext);
-        check(a, a, None, young, RotationStep::Idle);
+        let a = Some("a");
+        let b = Some("b");
+        let fresh = Duration::ZERO;
+        let check = |published, current, next, age, expected| assert_eq!(step(published, current, next, age), expected);
+
+        check(None, None, None, fresh, RotationStep::PublishNext);
+        check(a, a, None, fresh, RotationStep::Idle);
         check(a, a, None, KEY_LIFETIME, RotationStep::PublishNext);
-        check(a, a, b, young, RotationStep::PublishNext);
+        check(a, a, b, fresh, RotationStep::PublishNext);
         check(b, a, b, KEY_LIFETIME, RotationStep::UseNext);
-        check(None, a, None, young, RotationStep::PublishNext);
-        check(b, a, None, young, RotationStep::PublishNext);
+        check(None, a, None, fresh, RotationStep::PublishNext);
+        check(b, a, None, fresh, RotationStep::PublishNext);
     }
 }

@@ -36,9 +36,11 @@ mod tests {
         let temp = skiff_test_support::temp_dir("reached");
         let dir = temp.path().to_owned();
         assert_eq!(read(&dir), 0);
+
         save(&dir, 7).unwrap();
         save(&dir, u64::MAX).unwrap();
         assert_eq!(read(&dir), u64::MAX);
+
         std::fs::write(file(&dir), "x").unwrap();
         assert_eq!(read(&dir), 0);
     }

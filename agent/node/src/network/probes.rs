@@ -196,11 +196,11 @@ mod tests {
 
     #[test]
     fn cut_off_requires_two_witnesses_in_two_rounds() {
-        let check = |probe_loop: &[usize], expect: bool| {
-            let reachability =
-                probe_loop.iter().copied().fold(Reachability::Reachable, Reachability::after_failed_round);
-            assert_eq!(reachability.condition("").status, expect, "{probe_loop:?}");
+        let check = |rounds: &[usize], expected: bool| {
+            let reachability = rounds.iter().copied().fold(Reachability::Reachable, Reachability::after_failed_round);
+            assert_eq!(reachability.condition("").status, expected, "{rounds:?}");
         };
+
         check(&[1, 1, 1], false);
         check(&[8], false);
         check(&[8, 0, 8], false);
@@ -211,11 +211,13 @@ mod tests {
     #[test]
     fn samples_all_peers_in_rotation() {
         for count in [0_usize, 3, 100] {
-            let (names, order): (Vec<_>, _) = ((0..count).map(|n| n.to_string()).collect(), RandomState::new());
-            let probe_loop =
+            let names: Vec<_> = (0..count).map(|n| n.to_string()).collect();
+            let order = RandomState::new();
+
+            let rounds =
                 (0..=count / PEER_SAMPLE).map(|turn| sample(names.iter().map(String::as_str).collect(), &order, turn));
-            let tried = probe_loop.inspect(|round| assert_eq!(round.len(), count.min(PEER_SAMPLE))).flatten();
-            assert_eq!(tried.collect::<std::collections::BTreeSet<_>>().len(), count);
+            let probed = rounds.inspect(|round| assert_eq!(round.len(), count.min(PEER_SAMPLE))).flatten();
+            assert_eq!(probed.collect::<std::collections::BTreeSet<_>>().len(), count);
         }
     }
 }

@@ -43,13 +43,14 @@ mod tests {
 
     #[test]
     fn mirror_annotation_must_match_pod_name() {
-        let check = |named: &str, owner: &str, expect: &str| {
+        let check = |named: &str, owner: &str, expected: &str| {
             let owners = skiff_json::json!([{"apiVersion": "v1", "kind": owner, "name": "n", "uid": "n"}]);
             let meta = skiff_json::json!({
                 "namespace": "d", "name": "a", "uid": "own", "annotations": {MIRROR: named}, "ownerReferences": owners
             });
-            assert_eq!(local_uid(&Pod { metadata: skiff_json::from_value(meta).unwrap(), ..Pod::default() }), expect);
+            assert_eq!(local_uid(&Pod { metadata: skiff_json::from_value(meta).unwrap(), ..Pod::default() }), expected);
         };
+
         check(&static_uid("d", "a", ""), "Node", &static_uid("d", "a", ""));
         check(&static_uid("d", "a", ""), "ReplicaSet", "own");
         check(&static_uid("d", "b", ""), "Node", "own");

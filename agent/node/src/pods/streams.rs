@@ -373,6 +373,7 @@ mod tests {
             let causes = status.pointer("/details/causes/0/message").and_then(Value::as_str);
             assert_eq!(causes.unwrap_or_default(), cause, "{status}");
         };
+
         check(exit_status(0), "Success", "", "");
         check(exit_status(7), "Failure", "NonZeroExitCode", "7");
         check(

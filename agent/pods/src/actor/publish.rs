@@ -210,11 +210,15 @@ mod tests {
             observed_generation: Some(generation),
             ..PodStatus::default()
         };
-        let (mut pod, ready, none) = (Pod::default(), Sandbox::Ready { ip: None }, PodStatus::default());
+
+        let mut pod = Pod::default();
+        let ready = Sandbox::Ready { ip: None };
+        let none = PodStatus::default();
         assert!(is_transient(&pod, &Sandbox::Creating, &none, &status("Pending", 1)));
         assert!(!is_transient(&pod, &ready, &none, &status("Pending", 1)));
         assert!(!is_transient(&pod, &Sandbox::Creating, &status("Running", 1), &status("Pending", 1)));
         assert!(!is_transient(&pod, &ready, &status("Running", 1), &status("Running", 2)));
+
         pod.metadata.deletion_timestamp = Some(time(0));
         assert!(is_transient(&pod, &ready, &status("Running", 1), &status("Running", 2)));
         assert!(!is_transient(&pod, &ready, &status("Running", 1), &status("Failed", 2)));

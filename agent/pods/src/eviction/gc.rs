@@ -142,22 +142,23 @@ mod tests {
             .for_each(|name| fs::write(dir.path().join(name), "x").unwrap());
 
         remove_writable_files(dir.path()).unwrap();
-        let left: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["record"]);
+        let remaining: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(remaining, ["record"]);
     }
 
     #[test]
     fn lists_images_that_a_pod_needs() {
-        let check = |phase: &str, spec: Value, expect: &[&str]| {
+        let check = |phase: &str, spec: Value, expected: &[&str]| {
             let pod = skiff_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap();
-            assert_eq!(named_images(&pod), expect, "{phase} {spec}");
+            assert_eq!(named_images(&pod), expected, "{phase} {spec}");
         };
-        let one = |image: &str| json!([{"name": "c", "image": image}]);
-        let every = json!({"containers": one("a"), "initContainers": one("b"), "ephemeralContainers": one("c"),
+
+        let containers = |image: &str| json!([{"name": "c", "image": image}]);
+        let spec = json!({"containers": containers("a"), "initContainers": containers("b"), "ephemeralContainers": containers("c"),
             "volumes": [{"name": "v", "image": {"reference": "d"}}, {"name": "w", "emptyDir": {}}]});
-        check("Running", every.clone(), &["a", "b", "c", "d"]);
-        check("Pending", every.clone(), &["a", "b", "c", "d"]);
-        check("Succeeded", every.clone(), &[]);
-        check("Failed", every, &[]);
+        check("Running", spec.clone(), &["a", "b", "c", "d"]);
+        check("Pending", spec.clone(), &["a", "b", "c", "d"]);
+        check("Succeeded", spec.clone(), &[]);
+        check("Failed", spec, &[]);
     }
 }

@@ -90,9 +90,9 @@ mod tests {
     #[test]
     fn ranks_pods_for_eviction() {
         // Arguments: the shortfall, then each pod's name, priority, usage and request.
-        let check = |signal: Signal, threshold: u64, pods: &[(&str, i32, u64, u64)], expect: &str| {
+        let check = |signal: Signal, threshold: u64, pods: &[(&str, i32, u64, u64)], expected: &str| {
             let shortage = Shortage { signal, threshold, available: 0 };
-            let mut left: Vec<_> = pods
+            let mut remaining: Vec<_> = pods
                 .iter()
                 .map(|&(uid, priority, used, requested)| Candidate {
                     uid: uid.into(),
@@ -103,12 +103,14 @@ mod tests {
                 })
                 .collect();
             let mut order = Vec::new();
-            while let Some(pod) = select_victim(left.clone(), &shortage) {
-                left.retain(|other| other.uid != pod.uid);
+            while let Some(pod) = select_victim(remaining.clone(), &shortage) {
+                remaining.retain(|other| other.uid != pod.uid);
                 order.push(pod.uid);
             }
-            assert_eq!(order.join(" "), expect, "{signal:?} {threshold} {pods:?}");
+
+            assert_eq!(order.join(" "), expected, "{signal:?} {threshold} {pods:?}");
         };
+
         check(Signal::Memory, 100, &[], "");
         let pods = [("modest", 0, 900, 1000), ("greedy", 5, 20, 10), ("hungry", 5, 300, 100), ("low", -1, 11, 10)];
         check(Signal::Memory, 1000, &pods, "low hungry greedy modest");
@@ -125,16 +127,19 @@ mod tests {
 
     #[test]
     fn message_matches_kubelet() {
-        let check = |signal: Signal, threshold: u64, available: u64, used: u64, expect: &str| {
+        let check = |signal: Signal, threshold: u64, available: u64, used: u64, expected: &str| {
             let requested = Quantity::parse("1Mi").unwrap();
             let container = |name: &str, used: u64| ContainerUsage { name: name.into(), used, requested };
             let pod = Candidate { containers: vec![container("a", used), container("b", 5)], ..Candidate::default() };
-            assert_eq!(message(&pod, &Shortage { signal, threshold, available }), expect);
+            assert_eq!(message(&pod, &Shortage { signal, threshold, available }), expected);
         };
+
         let memory = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 97Ki. ";
         check(Signal::Memory, 100 << 20, 97 << 10, 1 << 20, memory);
-        let more = "Container a was using 3Mi, request is 1Mi, has larger consumption of memory. ";
-        check(Signal::Memory, 100 << 20, 97 << 10, 3 << 20, &format!("{memory}{more}"));
+
+        let container_detail = "Container a was using 3Mi, request is 1Mi, has larger consumption of memory. ";
+        check(Signal::Memory, 100 << 20, 97 << 10, 3 << 20, &format!("{memory}{container_detail}"));
+
         let pids = "The node was low on resource: pids. Threshold quantity: 3276, available: 12. ";
         check(Signal::Pids, 3276, 12, 0, pids);
     }

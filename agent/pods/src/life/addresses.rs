@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn serialization_format_is_stable() {
         let text = r#""10.0.0.1,fd00::1""#;
-        let read: PodIps = skiff_json::from_str(text).unwrap();
-        assert_eq!((read.0.len(), skiff_json::to_string(&read).unwrap().as_str()), (2, text));
+        let parsed: PodIps = skiff_json::from_str(text).unwrap();
+        assert_eq!((parsed.0.len(), skiff_json::to_string(&parsed).unwrap().as_str()), (2, text));
     }
 }

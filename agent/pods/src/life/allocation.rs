@@ -221,17 +221,21 @@ mod tests {
     fn free_resources_are_allocated_once() {
         let node = NodeCapacity { cpu_millis: 4000, memory_bytes: 1000, ephemeral_storage_bytes: 0 };
         let ledger = watch::channel(AllocationLedger::default()).0;
-        let (mut a, b) = (PodAllocation::new(&ledger, "a".into()), PodAllocation::new(&ledger, "b".into()));
-        let of = |cpu_millis: i64, memory_bytes: i64| Requests { cpu_millis, memory_bytes };
-        a.set(of(1000, 500));
-        b.set(of(2000, 500));
-        let mut check = |cpu: i64, memory: i64, expect: &str| {
-            let said = a
-                .change(of(cpu, memory), Rank::default(), node)
+        let mut a = PodAllocation::new(&ledger, "a".into());
+        let b = PodAllocation::new(&ledger, "b".into());
+        let requests = |cpu_millis: i64, memory_bytes: i64| Requests { cpu_millis, memory_bytes };
+
+        a.set(requests(1000, 500));
+        b.set(requests(2000, 500));
+
+        let mut check = |cpu: i64, memory: i64, expected: &str| {
+            let rejection = a
+                .change(requests(cpu, memory), Rank::default(), node)
                 .err()
-                .map(|reject| format!("{} {}", reject.reason, reject.message));
-            assert_eq!(said.unwrap_or_default(), expect, "{cpu} {memory}");
+                .map(|error| format!("{} {}", error.reason, error.message));
+            assert_eq!(rejection.unwrap_or_default(), expected, "{cpu} {memory}");
         };
+
         check(2000, 500, "");
         check(2001, 1, "Deferred Node didn't have enough resource: cpu, requested: 2001, used: 2000, capacity: 4000");
         check(
@@ -240,36 +244,38 @@ mod tests {
             "Deferred Node didn't have enough resource: memory, requested: 501, used: 500, capacity: 1000",
         );
         check(5000, 1, "Infeasible Node didn't have enough capacity: cpu, requested: 5000, capacity: 4000");
+
         drop(b);
         check(4000, 1000, "");
+
         // On an overcommitted node, a decrease is still accepted.
         let tight = NodeCapacity { cpu_millis: 3000, ..node };
         let b = PodAllocation::new(&ledger, "b".into());
-        b.set(of(2000, 0));
-        assert_eq!(a.change(of(2500, 1000), Rank::default(), tight), Ok(()));
+        b.set(requests(2000, 0));
+        assert_eq!(a.change(requests(2500, 1000), Rank::default(), tight), Ok(()));
     }
 
     #[test]
     fn deferred_resizes_are_granted_by_priority_then_qos_class_then_age() {
         let node = NodeCapacity { cpu_millis: 3000, memory_bytes: 0, ephemeral_storage_bytes: 0 };
         let ledger = watch::Sender::new(AllocationLedger::default());
-        let most = Requests { cpu_millis: 2000, memory_bytes: 0 };
+        let large = Requests { cpu_millis: 2000, memory_bytes: 0 };
         let pod = |uid: &str, priority, is_guaranteed| {
             (PodAllocation::new(&ledger, uid.into()), Rank { priority, is_guaranteed })
         };
 
         let (mut holder, _) = pod("holder", 0, false);
-        holder.set(most);
+        holder.set(large);
         let (mut oversized, rank) = pod("never fits", 9, true);
-        assert!(oversized.change(Requests { cpu_millis: 9000, ..most }, rank, node).is_err());
+        assert!(oversized.change(Requests { cpu_millis: 9000, ..large }, rank, node).is_err());
         let mut waiting =
             vec![pod("old", 0, false), pod("guaranteed", 0, true), pod("high", 1, false), pod("new", 0, false)];
 
         for expected in ["high", "guaranteed", "old", "new"] {
-            assert!(waiting.iter_mut().all(|(pod, rank)| pod.change(most, *rank, node).is_err()));
+            assert!(waiting.iter_mut().all(|(pod, rank)| pod.change(large, *rank, node).is_err()));
             holder.release();
 
-            let granted = waiting.iter_mut().rposition(|(pod, rank)| pod.change(most, *rank, node).is_ok());
+            let granted = waiting.iter_mut().rposition(|(pod, rank)| pod.change(large, *rank, node).is_ok());
             holder = waiting.remove(granted.unwrap()).0;
             assert_eq!(holder.uid, expected);
         }

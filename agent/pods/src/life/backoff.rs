@@ -55,13 +55,16 @@ mod tests {
     fn delay_doubles_and_resets() {
         let mut backoff = Backoff::default();
         let mut now = 1_000_000;
-        for expect in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
-            assert_eq!(backoff.earliest_ms(now) - now, expect);
+
+        for expected in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
+            assert_eq!(backoff.earliest_ms(now) - now, expected);
             now = backoff.earliest_ms(now);
             backoff.attempt(now);
         }
+
         now += RESET_AFTER_MS;
         assert_eq!(backoff.earliest_ms(now), now, "ran well for ten minutes");
+
         backoff.attempt(now);
         assert_eq!(backoff.wait_ms, FIRST_MS);
     }

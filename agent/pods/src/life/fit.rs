@@ -243,15 +243,18 @@ mod tests {
         let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "status": {"allocatable": {"a.example/gpu": "2"}}});
         let node = skiff_json::from_value(node).unwrap();
         let capacity = NodeCapacity { cpu_millis: 2000, memory_bytes: 1000, ephemeral_storage_bytes: 1000 };
-        let (pod, offer) = (pod(spec), NodeAllocatable { capacity, max_pods: 2, node: Some(&node) });
+        let pod = pod(spec);
+        let offer = NodeAllocatable { capacity, max_pods: 2, node: Some(&node) };
+
         rejection(&pod, &Footprint::of(&pod), &[&Footprint::of(&other)], &offer)
-            .map(|end| end.reason)
+            .map(|outcome| outcome.reason)
             .unwrap_or_default()
     }
 
     #[test]
     fn requests_must_fit_beside_the_other_pods() {
         let requests = |name: &str, amount: &str| json!({"containers": [{"resources": {"requests": {name: amount}}}]});
+
         for (name, fits, too_much) in [
             ("cpu", "1", "1001m"),
             ("memory", "1k", "1001"),
@@ -261,6 +264,7 @@ mod tests {
             assert_eq!(reason(requests(name, fits)), "");
             assert_eq!(reason(requests(name, too_much)), format!("OutOf{name}"));
         }
+
         assert_eq!(reason(requests("a.example/unlisted", "9")), "");
         assert_eq!(reason(json!({"resources": {"requests": {"cpu": "1"}}, "overhead": {"cpu": "1m"}})), "OutOfcpu");
         assert_eq!(reason(json!({"resources": {"requests": {"cpu": "9"}}, "priority": 2_000_000_000})), "");
@@ -268,25 +272,27 @@ mod tests {
 
     #[test]
     fn host_ports_conflict_by_protocol_and_address() {
-        let check = |port: Value, expect: &str| {
-            assert_eq!(reason(json!({"containers": [{"ports": [port]}]})), expect, "{port}")
-        };
-        check(json!({"hostPort": 80, "hostIP": "192.0.2.2"}), "NodePorts");
-        check(json!({"hostPort": 80, "protocol": "UDP"}), "");
-        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "0.0.0.0"}), "NodePorts");
-        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.1"}), "NodePorts");
-        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.2"}), "");
-        check(json!({"containerPort": 80}), "");
+        for (port, expected) in [
+            (json!({"hostPort": 80, "hostIP": "192.0.2.2"}), "NodePorts"),
+            (json!({"hostPort": 80, "protocol": "UDP"}), ""),
+            (json!({"hostPort": 53, "protocol": "UDP", "hostIP": "0.0.0.0"}), "NodePorts"),
+            (json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.1"}), "NodePorts"),
+            (json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.2"}), ""),
+            (json!({"containerPort": 80}), ""),
+        ] {
+            assert_eq!(reason(json!({"containers": [{"ports": [port]}]})), expected, "{port}");
+        }
     }
 
     #[test]
     fn selector_and_affinity_must_match_the_node() {
         assert_eq!(reason(json!({"nodeSelector": {"disk": "ssd"}})), "");
         assert_eq!(reason(json!({"nodeSelector": {"disk": "hdd"}})), "NodeAffinity");
-        for (name, expect) in [("n", ""), ("other", "NodeAffinity")] {
+
+        for (name, expected) in [("n", ""), ("other", "NodeAffinity")] {
             let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}]);
             let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
-            assert_eq!(reason(json!({"affinity": {"nodeAffinity": required}})), expect);
+            assert_eq!(reason(json!({"affinity": {"nodeAffinity": required}})), expected);
         }
     }
 }

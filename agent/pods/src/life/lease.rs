@@ -208,10 +208,11 @@ mod tests {
     #[test]
     fn lapse_raises_required_revision() {
         let mut lease = Lease::default();
-        let mut check = |until_ms, revision, now_ms, expect: (u64, u64)| {
+        let mut check = |until_ms, revision, now_ms, expected: (u64, u64)| {
             lease.renew(until_ms, revision, now_ms);
-            assert_eq!((lease.until_ms, lease.revision), expect, "{now_ms}");
+            assert_eq!((lease.until_ms, lease.revision), expected, "{now_ms}");
         };
+
         check(6000, 10, 1000, (6000, 10));
         check(7000, 20, 2000, (7000, 10));
         check(6500, 20, 2100, (7000, 10));
@@ -225,15 +226,18 @@ mod tests {
             (pod["metadata"]["name"], pod["metadata"]["namespace"]) = (json!("p"), json!("d"));
             skiff_json::from_value(pod).unwrap()
         };
+
         let scratch = || json!({"name": "v", "emptyDir": {}});
         let leased = || json!({"uid": "u", "annotations": {LEASE: "7"}});
-        let check = |synced: bool, listed: Option<Pod>, expect: LeaseIntent| {
+
+        let check = |synced: bool, listed: Option<Pod>, expected: LeaseIntent| {
             let mut desired = DesiredState { synced, ..DesiredState::default() };
             if let Some(pod) = listed {
                 desired.pods.insert(("d".to_owned(), "p".to_owned()), Arc::new(pod));
             }
-            assert_eq!(intent(&desired, &identity(&pod(leased(), scratch()))), expect);
+            assert_eq!(intent(&desired, &identity(&pod(leased(), scratch()))), expected);
         };
+
         let hold = |freeze| LeaseIntent::Hold { request: "7".into(), freeze };
         let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let deleted = json!({"uid": "u", "annotations": {LEASE: "7"}, "deletionTimestamp": "2026-01-01T00:00:00Z"});

@@ -378,46 +378,49 @@ mod tests {
     }
 
     fn describe(plan: &Plan) -> String {
-        let word = |action: &Action| match action {
+        let describe_action = |action: &Action| match action {
             Action::Start { name } => format!("start {name}"),
             Action::Kill { name, grace_seconds } => format!("kill {name} {grace_seconds}"),
             Action::Replace { name, .. } => format!("replace {name}"),
             Action::End(end) => format!("end {}", if end.failed { "failed" } else { "succeeded" }),
             other => format!("{other:?}").to_lowercase(),
         };
-        plan.actions.iter().map(word).collect::<Vec<_>>().join(", ")
+        plan.actions.iter().map(describe_action).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn plans_startup_steps() {
         let pod = pod(json!({"containers": [{"name": "a"}]}), false);
-        let check = |sandbox: Sandbox, volumes: Volumes, expect: &str| {
+        let ready = Sandbox::Ready { ip: None };
+
+        for (sandbox, volumes, expected) in [
+            (Sandbox::None, Volumes::None, "createsandbox"),
+            (Sandbox::Creating, Volumes::None, ""),
+            (Sandbox::Failed { message: String::new(), retry_ms: 200, awaited: None }, Volumes::None, ""),
+            (Sandbox::Failed { message: String::new(), retry_ms: 100, awaited: None }, Volumes::None, "createsandbox"),
+            (Sandbox::Lost, Volumes::Ready, "teardown"),
+            (ready.clone(), Volumes::None, "preparevolumes"),
+            (ready.clone(), Volumes::Preparing, ""),
+            (ready, Volumes::Ready, "start a"),
+        ] {
             let observed = ObservedPod { sandbox: sandbox.clone(), volumes, ..ObservedPod::default() };
             assert_eq!(
                 describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
-                expect,
+                expected,
                 "{sandbox:?}"
             );
-        };
-        let ready = Sandbox::Ready { ip: None };
-        check(Sandbox::None, Volumes::None, "createsandbox");
-        check(Sandbox::Creating, Volumes::None, "");
-        check(Sandbox::Failed { message: String::new(), retry_ms: 200, awaited: None }, Volumes::None, "");
-        check(Sandbox::Failed { message: String::new(), retry_ms: 100, awaited: None }, Volumes::None, "createsandbox");
-        check(Sandbox::Lost, Volumes::Ready, "teardown");
-        check(ready.clone(), Volumes::None, "preparevolumes");
-        check(ready.clone(), Volumes::Preparing, "");
-        check(ready, Volumes::Ready, "start a");
+        }
     }
 
     #[test]
-    fn containers_in_order() {
-        let check = |spec: skiff_json::Value, stages: &[(&str, Stage, bool)], expect: &str| {
+    fn containers_start_in_order_and_follow_the_restart_policy() {
+        let check = |spec: skiff_json::Value, stages: &[(&str, Stage, bool)], expected: &str| {
             let pod = pod(spec.clone(), false);
-            let got =
+            let actual =
                 plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed(stages), 1_000_000);
-            assert_eq!(describe(&got), expect, "{spec} {stages:?}");
+            assert_eq!(describe(&actual), expected, "{spec} {stages:?}");
         };
+
         let two =
             json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}, {"name": "b"}]});
         check(two.clone(), &[], "start i");
@@ -431,16 +434,20 @@ mod tests {
             "start b",
         );
         check(two, &[("a", exited(0, 0), false), ("b", running(), true)], "start a");
+
         let never = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
         check(never.clone(), &[("i", exited(1, 0), false)], "end failed");
         check(never.clone(), &[("i", exited(0, 0), false), ("a", exited(0, 0), false)], "end succeeded");
         check(never, &[("i", exited(0, 0), false), ("a", exited(2, 0), false)], "end failed");
+
         let on_failure = json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}, {"name": "b"}]});
         check(on_failure.clone(), &[("a", exited(0, 0), false), ("b", exited(1, 0), false)], "start b");
         check(on_failure, &[("a", exited(0, 0), false), ("b", exited(0, 0), false)], "end succeeded");
+
         let other = json!({"containers": [{"name": "a", "image": "other"}]});
         check(other.clone(), &[("a", running(), true)], "replace a");
         check(other, &[("a", Stage::Running { started_ms: 0, killing: true }, true)], "");
+
         // An ephemeral container waits for no other, never restarts and blocks nothing.
         let with_ephemeral = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "a"}],
             "ephemeralContainers": [{"name": "e"}]});
@@ -451,6 +458,7 @@ mod tests {
             &[("e", running(), true), ("i", exited(0, 0), false), ("a", exited(0, 0), false)],
             "end succeeded",
         );
+
         let sidecar = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}, {"name": "i"}], "containers": [{"name": "a"}]});
         check(sidecar.clone(), &[("s", running(), false)], "");
         check(sidecar.clone(), &[("s", running(), true)], "start i");
@@ -463,8 +471,9 @@ mod tests {
         let pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}), false);
         let mut observed = observed(&[("a", exited(0, 0), false)]);
         observed.containers.get_mut("a").unwrap().replaced = true;
-        let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100);
-        assert_eq!(describe(&got), "start a");
+        let actual = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100);
+
+        assert_eq!(describe(&actual), "start a");
     }
 
     #[test]
@@ -472,42 +481,46 @@ mod tests {
         let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [7]}});
         let containers = json!([{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]);
         let pod = pod(json!({"restartPolicy": "Never", "containers": containers}), false);
-        let check = |a: Stage, b: Stage, expect: &str| {
+
+        for (a, b, expected) in [
+            (exited(1, 0), running(), ""),
+            (exited(7, 0), running(), "kill b 0"),
+            (exited(7, 0), exited(137, 0), "startover"),
+            (exited(7, 0), Stage::default(), "startover"),
+            (exited(1, 0), exited(7, 0), "end failed"),
+        ] {
             let observed = observed(&[("a", a, false), ("b", b, false)]);
             assert_eq!(
                 describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
-                expect
+                expected
             );
-        };
-        check(exited(1, 0), running(), "");
-        check(exited(7, 0), running(), "kill b 0");
-        check(exited(7, 0), exited(137, 0), "startover");
-        check(exited(7, 0), Stage::default(), "startover");
-        check(exited(1, 0), exited(7, 0), "end failed");
+        }
     }
 
     #[test]
     fn an_exit_in_the_future_does_not_delay_the_restart() {
         let pod = pod(json!({"containers": [{"name": "a"}]}), false);
         let observed = observed(&[("a", exited(1, 86_400_000), false)]);
-        let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1000);
-        assert_eq!(describe(&got), "start a");
+        let actual = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1000);
+
+        assert_eq!(describe(&actual), "start a");
     }
 
     #[test]
     fn restarts_back_off() {
         let pod = pod(json!({"containers": [{"name": "a"}]}), false);
         let mut observed = observed(&[("a", exited(1, 50_000), false)]);
-        let mut check = |wait_ms: u64, now: u64, expect: &str, wake: Option<u64>| {
-            if let Some(seen) = observed.containers.get_mut("a") {
-                (seen.backoff.wait_ms, seen.backoff.attempt_ms) = (wait_ms, 40_000);
+
+        for (wait_ms, now, expected, wake) in
+            [(0, 50_000, "start a", None), (10_000, 50_000, "", Some(60_000)), (10_000, 60_000, "start a", None)]
+        {
+            if let Some(container) = observed.containers.get_mut("a") {
+                (container.backoff.wait_ms, container.backoff.attempt_ms) = (wait_ms, 40_000);
             }
-            let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, now);
-            assert_eq!((describe(&got).as_str(), got.wake_ms), (expect, wake), "{wait_ms} {now}");
-        };
-        check(0, 50_000, "start a", None);
-        check(10_000, 50_000, "", Some(60_000));
-        check(10_000, 60_000, "start a", None);
+            let actual = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, now);
+
+            assert_eq!((describe(&actual).as_str(), actual.wake_ms), (expected, wake), "{wait_ms} {now}");
+        }
     }
 
     #[test]
@@ -515,14 +528,16 @@ mod tests {
         let spec = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}, {"name": "t", "restartPolicy": "Always"}], "containers": [{"name": "a"}],
             "ephemeralContainers": [{"name": "e"}]});
         let pod = pod(spec, true);
-        let check = |stages: &[(&str, Stage, bool)], sandbox: Sandbox, expect: &str| {
+
+        let check = |stages: &[(&str, Stage, bool)], sandbox: Sandbox, expected: &str| {
             let observed = ObservedPod { sandbox, ..observed(stages) };
             assert_eq!(
                 describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1)),
-                expect,
+                expected,
                 "{stages:?}"
             );
         };
+
         let ready = || Sandbox::Ready { ip: None };
         let all = [("s", running(), true), ("t", running(), true), ("a", running(), true)];
         check(&all, ready(), "kill a 7");
@@ -536,14 +551,17 @@ mod tests {
     }
 
     #[test]
-    fn deadlines() {
+    fn active_deadline_fails_the_pod() {
         let pod = pod(json!({"activeDeadlineSeconds": 5, "containers": [{"name": "a"}]}), false);
         let state = DesiredPod { pod: &pod, removed: false, lacks_volumes: false };
         let mut observed = observed(&[("a", running(), true)]);
+
         observed.start_ms = 1000;
         let early = plan(state, &observed, 2000);
+
         assert_eq!((describe(&early).as_str(), early.wake_ms), ("", Some(6000)));
         assert_eq!(describe(&plan(state, &observed, 6000)), "end failed");
+
         observed.end = Some(PodOutcome { failed: true, reason: String::new(), message: String::new() });
         assert_eq!(describe(&plan(state, &observed, 6000)), "kill a 30");
     }

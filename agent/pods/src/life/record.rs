@@ -55,6 +55,7 @@ mod tests {
     fn a_shorter_record_replaces_a_longer_one() {
         let temp = skiff_test_support::temp_dir("record");
         let dir = temp.path().join("dir");
+
         for length in [9000, 5000, 10, 0, 20] {
             let status = PodStatus { message: Some("x".repeat(length)), ..PodStatus::default() };
             let record = PodRecord { pod: Pod::default(), observed: ObservedPod::default(), status };

@@ -98,14 +98,16 @@ mod tests {
             {"resourceName": "cpu", "restartPolicy": "NotRequired"},
             {"resourceName": "memory", "restartPolicy": "RestartContainer"}]}))
         .unwrap();
-        let check = |from: skiff_json::Value, to: skiff_json::Value, expect: bool| {
-            let of = |value: &skiff_json::Value| skiff_json::from_value(value.clone()).unwrap();
-            assert_eq!(needs_restart(&container, &of(&from), &of(&to)), expect, "{from} {to}");
-        };
         let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
-        check(limits("1", "1Mi"), limits("2", "1Mi"), false);
-        check(limits("1", "1Mi"), limits("1", "1024Ki"), false);
-        check(limits("1", "1Mi"), limits("1", "2Mi"), true);
+
+        for (from, to, expected) in [
+            (limits("1", "1Mi"), limits("2", "1Mi"), false),
+            (limits("1", "1Mi"), limits("1", "1024Ki"), false),
+            (limits("1", "1Mi"), limits("1", "2Mi"), true),
+        ] {
+            let parse = |value: &skiff_json::Value| skiff_json::from_value(value.clone()).unwrap();
+            assert_eq!(needs_restart(&container, &parse(&from), &parse(&to)), expected, "{from} {to}");
+        }
     }
 
     #[test]
@@ -113,8 +115,9 @@ mod tests {
         let pod: Pod = skiff_json::from_value(json!({"metadata": {"generation": 2},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1"}}}]}}))
         .unwrap();
-        let expect =
+        let expected =
             r#"Pod resize started: {"containers":[{"name":"c","resources":{"limits":{"cpu":"1"}}}],"generation":2}"#;
-        assert_eq!(message(&pod, "Pod resize started", ""), expect);
+
+        assert_eq!(message(&pod, "Pod resize started", ""), expected);
     }
 }

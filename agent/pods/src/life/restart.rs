@@ -99,18 +99,22 @@ mod tests {
     #[test]
     fn rules_override_container_then_pod_policy() {
         // The expected action for exit codes 0, 1 and 2.
-        let check = |list: &str, pod: &str, own: Option<&str>, rules: &[Value], expect: [RestartAction; 3]| {
+        let check = |list: &str, pod: &str, own: Option<&str>, rules: &[Value], expected: [RestartAction; 3]| {
             let spec =
                 json!({"restartPolicy": pod, list: [{"name": "c", "restartPolicy": own, "restartPolicyRules": rules}]});
             let typed = skiff_json::from_value(spec.clone()).unwrap();
-            assert_eq!([0, 1, 2].map(|code| restart_action(&typed, "c", code)), expect, "{spec}");
+            assert_eq!([0, 1, 2].map(|code| restart_action(&typed, "c", code)), expected, "{spec}");
         };
-        let (main, init, never) = ("containers", "initContainers", Some("Never"));
+
+        let main = "containers";
+        let init = "initContainers";
+        let never = Some("Never");
         check(main, "Always", None, &[], [Restart; 3]);
         check(main, "Always", never, &[], [Nothing; 3]);
         check(main, "Never", Some("OnFailure"), &[], [Nothing, Restart, Restart]);
         check(main, "Never", never, &[rule("Restart", "In", 2)], [Nothing, Nothing, Restart]);
         check(main, "Never", never, &[rule("Restart", "NotIn", 2)], [Restart, Restart, Nothing]);
+
         let two = [rule("Restart", "In", 1), rule("RestartAllContainers", "NotIn", 0)];
         check(main, "Never", never, &two, [Nothing, Restart, RestartAll]);
         check(init, "Always", None, &[], [Nothing, Restart, Restart]);
@@ -125,11 +129,12 @@ mod tests {
         let spec = skiff_json::from_value(json!({"containers": [trigger]})).unwrap();
         let containers = [("c".to_owned(), ContainerObserved::default())].into();
         let mut observed = ObservedPod { containers, ..ObservedPod::default() };
-        for (finished_ms, expect) in [(1_000, 1_000), (2_000, 12_000), (13_000, 33_000)] {
+
+        for (finished_ms, expected) in [(1_000, 1_000), (2_000, 12_000), (13_000, 33_000)] {
             assert_eq!(restart_all_at_ms(&spec, &observed), None);
             observed.containers.get_mut("c").unwrap().stage = Stage::Exited(Exit { finished_ms, ..Exit::default() });
-            assert_eq!(restart_all_at_ms(&spec, &observed), Some(expect));
-            start_over(&spec, &mut observed, expect);
+            assert_eq!(restart_all_at_ms(&spec, &observed), Some(expected));
+            start_over(&spec, &mut observed, expected);
         }
     }
 }

@@ -475,6 +475,7 @@ mod tests {
         let end = crate::outcome::PodOutcome { failed: true, reason: "SysctlForbidden".into(), message: "no".into() };
         let observed = ObservedPod { end: Some(end), ..ObservedPod::default() };
         let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
+
         assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("SysctlForbidden")));
         assert_eq!((status.container_statuses, status.init_container_statuses), (None, None));
     }
@@ -485,44 +486,50 @@ mod tests {
             json!([{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": "old"}]);
         let pod: Pod =
             skiff_json::from_value(json!({"spec": {"containers": []}, "status": {"conditions": written}})).unwrap();
-        let check = |disruption: Option<&str>, expect: &str| {
+
+        let check = |disruption: Option<&str>, expected: &str| {
             let observed = ObservedPod { disruption: disruption.map(str::to_owned), ..ObservedPod::default() };
             let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
-            let was_reported = status.conditions.into_iter().flatten().filter(|condition| condition.type_ == DISRUPTED);
-            let was_reported: Vec<_> = was_reported.map(|condition| condition.message.unwrap_or_default()).collect();
-            assert_eq!(was_reported, [expect]);
+            let reported = status.conditions.into_iter().flatten().filter(|condition| condition.type_ == DISRUPTED);
+            let reported: Vec<_> = reported.map(|condition| condition.message.unwrap_or_default()).collect();
+            assert_eq!(reported, [expected]);
         };
+
         check(Some("new"), "new");
         check(None, "old");
     }
 
     #[test]
-    fn while_init_containers_run() {
+    fn containers_wait_while_init_containers_run() {
         let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
             "initContainers": [{"name": "i"}, {"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "a"}]}}))
         .unwrap();
-        let check = |stages: &[(&str, Stage)], expect: &[(&str, bool, &str)], message: &str| {
+
+        let check = |stages: &[(&str, Stage)], expected: &[(&str, bool, &str)], message: &str| {
             let containers = stages.iter().map(|(name, stage)| {
-                let seen = ContainerObserved { stage: stage.clone(), started: true, ready: true, ..Default::default() };
-                (name.to_string(), seen)
+                let container =
+                    ContainerObserved { stage: stage.clone(), started: true, ready: true, ..Default::default() };
+                (name.to_string(), container)
             });
             let sandbox = Sandbox::Ready { ip: None };
             let observed = ObservedPod { sandbox, containers: containers.collect(), ..ObservedPod::default() };
             let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
             let all = [status.init_container_statuses, status.container_statuses].into_iter().flatten().flatten();
-            let got: Vec<(String, bool, String)> = all
+            let actual: Vec<(String, bool, String)> = all
                 .map(|status| {
                     let waiting = status.state.and_then(|state| state.waiting).and_then(|waiting| waiting.reason);
                     (status.name, status.ready, waiting.unwrap_or_default())
                 })
                 .collect();
-            let expect: Vec<_> =
-                expect.iter().map(|(name, ready, cause)| (name.to_string(), *ready, cause.to_string())).collect();
-            assert_eq!(got, expect);
+            let expected: Vec<_> =
+                expected.iter().map(|(name, ready, cause)| (name.to_string(), *ready, cause.to_string())).collect();
+
+            assert_eq!(actual, expected);
             let initialized =
                 status.conditions.into_iter().flatten().find(|condition| condition.type_ == "Initialized");
             assert_eq!(initialized.and_then(|condition| condition.message).unwrap_or_default(), message);
         };
+
         let running = || Stage::Running { started_ms: 0, killing: false };
         let done = || Stage::Exited(Exit::default());
         check(

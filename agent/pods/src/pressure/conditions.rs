@@ -141,13 +141,15 @@ mod tests {
     #[test]
     fn condition_persists_for_transition_period() {
         let mut transitions = Transitions::default();
-        let mut check = |now_ms: u64, short: &[Signal], expect: &str| {
-            let short: Vec<_> =
-                short.iter().map(|signal| Shortage { signal: *signal, threshold: 1, available: 0 }).collect();
-            let active = transitions.update(&short, now_ms, 300).conditions();
-            let active: Vec<_> = active.into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
-            assert_eq!(active.join(" "), expect, "at {now_ms}");
+        let mut check = |now_ms: u64, shortages: &[Signal], expected: &str| {
+            let shortages: Vec<_> =
+                shortages.iter().map(|signal| Shortage { signal: *signal, threshold: 1, available: 0 }).collect();
+            let active = transitions.update(&shortages, now_ms, 300).conditions();
+            let active: Vec<_> =
+                active.into_iter().filter(|condition| condition.holds).map(|condition| condition.kind).collect();
+            assert_eq!(active.join(" "), expected, "at {now_ms}");
         };
+
         check(0, &[], "");
         check(1000, &[Signal::ImageFsInodes], "DiskPressure");
         check(1100, &[Signal::Memory, Signal::NodeFs], "MemoryPressure DiskPressure");
@@ -160,24 +162,27 @@ mod tests {
     }
 
     #[test]
-    fn admission_under_pressure() {
-        let check = |pressure: [bool; 3], spec: Value, expect: &str| {
+    fn pressure_rejects_pods_that_are_not_exempt() {
+        let check = |pressure: [bool; 3], spec: Value, expected: &str| {
             let [memory, disk, pids] = pressure;
             let pod = skiff_json::from_value(json!({"spec": spec})).unwrap();
-            let end = Pressure { memory, disk, pids }.rejection(&pod);
-            assert_eq!(end.map(|end| end.message).unwrap_or_default(), expect, "{pressure:?} {spec}");
+            let outcome = Pressure { memory, disk, pids }.rejection(&pod);
+            assert_eq!(outcome.map(|outcome| outcome.message).unwrap_or_default(), expected, "{pressure:?} {spec}");
         };
+
         let plain = || json!({"containers": [{"name": "c"}]});
-        let asks = json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]});
-        let bears = json!({"containers": [{"name": "c"}], "tolerations": [{"key": "node.kubernetes.io/memory-pressure", "operator": "Exists"}]});
-        let (memory, all) = ([true, false, false], [true; 3]);
+        let burstable = json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]});
+        let tolerating = json!({"containers": [{"name": "c"}], "tolerations": [{"key": "node.kubernetes.io/memory-pressure", "operator": "Exists"}]});
+        let memory = [true, false, false];
+        let all = [true; 3];
         check([false; 3], plain(), "");
         check(memory, plain(), "Pod was rejected: The node had condition: [MemoryPressure]. ");
-        check(memory, asks.clone(), "");
-        check(memory, bears.clone(), "");
-        let every = "Pod was rejected: The node had condition: [MemoryPressure DiskPressure PIDPressure]. ";
-        check(all, asks, every);
-        check(all, bears, every);
+        check(memory, burstable.clone(), "");
+        check(memory, tolerating.clone(), "");
+
+        let all_conditions = "Pod was rejected: The node had condition: [MemoryPressure DiskPressure PIDPressure]. ";
+        check(all, burstable, all_conditions);
+        check(all, tolerating, all_conditions);
         check(all, json!({"priority": 2_000_000_000, "containers": []}), "");
     }
 }

@@ -112,31 +112,37 @@ mod tests {
 
     #[test]
     fn image_gc_runs_from_85_to_80_percent() {
-        let check = |available: u64, is_due: bool, is_done: bool| {
-            let (gc, disk) = (PressureConfig::default().image_gc, Amount { available, capacity: 1000 });
+        for (available, is_due, is_done) in [
+            (0, true, false),
+            (159, true, false),
+            (160, false, false),
+            (199, false, false),
+            (200, false, true),
+            (1000, false, true),
+        ] {
+            let gc = PressureConfig::default().image_gc;
+            let disk = Amount { available, capacity: 1000 };
             assert_eq!((gc.is_due(disk), gc.is_done(disk)), (is_due, is_done), "{available} of 1000 free");
             assert!(!PressureConfig::none().image_gc.is_due(disk));
-        };
-        check(0, true, false);
-        check(159, true, false);
-        check(160, false, false);
-        check(199, false, false);
-        check(200, false, true);
-        check(1000, false, true);
+        }
     }
 
     #[test]
     fn allocatable_excludes_reserved_and_thresholds() {
         let machine = NodeCapacity { cpu_millis: 2000, memory_bytes: 1 << 30, ephemeral_storage_bytes: 100 << 30 };
         let check = |config: &PressureConfig, cpu_millis: i64, memory_mib: i64, disk_gib: i64| {
-            let left = config.allocatable(machine);
-            let found = (left.cpu_millis, left.memory_bytes >> 20, left.ephemeral_storage_bytes >> 30);
+            let allocatable = config.allocatable(machine);
+            let found =
+                (allocatable.cpu_millis, allocatable.memory_bytes >> 20, allocatable.ephemeral_storage_bytes >> 30);
             assert_eq!(found, (cpu_millis, memory_mib, disk_gib), "{config:?}");
         };
+
         check(&PressureConfig::none(), 2000, 1024, 100);
         check(&PressureConfig::default(), 2000, 924, 95);
-        let withheld = |text: &str| PressureConfig { reserved: text.parse().unwrap(), ..PressureConfig::default() };
-        check(&withheld("cpu=500m,memory=200Mi,ephemeral-storage=5Gi"), 1500, 724, 90);
-        check(&withheld("cpu=3,memory=2Gi"), 0, 0, 95);
+
+        let with_reserved =
+            |text: &str| PressureConfig { reserved: text.parse().unwrap(), ..PressureConfig::default() };
+        check(&with_reserved("cpu=500m,memory=200Mi,ephemeral-storage=5Gi"), 1500, 724, 90);
+        check(&with_reserved("cpu=3,memory=2Gi"), 0, 0, 95);
     }
 }

@@ -76,17 +76,20 @@ mod tests {
 
     #[test]
     fn parses_and_formats() {
-        let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Reserved>(), expect) {
-            (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.to_string().contains(expect), "{text}: {why}"),
-            (read, _) => panic!("{text}: {read:?}"),
-        };
-        check("", Ok(""));
-        check("memory=1Gi,cpu=0.5", Ok("cpu=500m,memory=1Gi"));
-        check("ephemeral-storage=10Gi", Ok("ephemeral-storage=10Gi"));
-        check("memory", Err("is not RESOURCE=AMOUNT"));
-        check("disk=1Gi", Err("\"disk\" cannot be reserved"));
-        check("cpu=-1", Err("is negative"));
-        check("cpu=some", Err("\"some\" is not a valid amount of cpu"));
+        for (text, expected) in [
+            ("", Ok("")),
+            ("memory=1Gi,cpu=0.5", Ok("cpu=500m,memory=1Gi")),
+            ("ephemeral-storage=10Gi", Ok("ephemeral-storage=10Gi")),
+            ("memory", Err("is not RESOURCE=AMOUNT")),
+            ("disk=1Gi", Err("\"disk\" cannot be reserved")),
+            ("cpu=-1", Err("is negative")),
+            ("cpu=some", Err("\"some\" is not a valid amount of cpu")),
+        ] {
+            match (text.parse::<Reserved>(), expected) {
+                (Ok(parsed), Ok(expected)) => assert_eq!(parsed.to_string(), expected, "{text}"),
+                (Err(error), Err(expected)) => assert!(error.to_string().contains(expected), "{text}: {error}"),
+                (parsed, _) => panic!("{text}: {parsed:?}"),
+            }
+        }
     }
 }

@@ -153,9 +153,11 @@ mod tests {
     #[test]
     fn parses_proc_files() {
         let text = "MemTotal:  1000 kB\nMemFree:  300 kB\nInactive:  500 kB\nInactive(file):  200 kB\n";
-        let expect = Memory { capacity_bytes: 1000 << 10, used_bytes: 700 << 10, working_set_bytes: 500 << 10 };
-        assert_eq!(Memory::read(text), expect);
+        let expected = Memory { capacity_bytes: 1000 << 10, used_bytes: 700 << 10, working_set_bytes: 500 << 10 };
+
+        assert_eq!(Memory::read(text), expected);
         assert_eq!(Memory::read("odd"), Memory::default());
+
         let limits = ["32768\n".to_owned(), "190000\n".to_owned()];
         assert_eq!(pids(&limits, "0.1 0.2 0.3 3/768 999\n"), Some(Amount { available: 32_000, capacity: 32_768 }));
         assert_eq!(pids(&limits, "odd"), None);
@@ -164,9 +166,10 @@ mod tests {
     #[test]
     fn reads_signals_from_this_machine() {
         let observed = SignalReadings::read(Path::new("/"), Path::new("/"));
-        let of = |signal: Signal| observed.amounts.get(&signal).copied().unwrap_or_default();
+        let amount = |signal: Signal| observed.amounts.get(&signal).copied().unwrap_or_default();
+
         for signal in [Signal::Memory, Signal::NodeFs, Signal::Pids] {
-            assert!(of(signal).capacity > of(signal).available, "{signal:?}: {:?}", of(signal));
+            assert!(amount(signal).capacity > amount(signal).available, "{signal:?}: {:?}", amount(signal));
         }
         assert!(
             !observed.has_separate_image_fs

@@ -95,20 +95,23 @@ mod tests {
 
     #[test]
     fn recovery_resets_grace_period() {
-        let (mut timers, periods) = (ShortageTimers::default(), "memory.available=1m30s".parse().unwrap());
-        let mut check = |second: u64, is_short: bool, expect: bool| {
-            let short = is_short.then_some(Shortage { signal: Signal::Memory, threshold: 2, available: 1 });
+        let mut timers = ShortageTimers::default();
+        let periods = "memory.available=1m30s".parse().unwrap();
+
+        for (second, is_short, expected) in [
+            (0, true, false),
+            (80, false, false),
+            (100, true, false),
+            (189, true, false),
+            (190, true, true),
+            (191, false, false),
+        ] {
+            let shortage = is_short.then_some(Shortage { signal: Signal::Memory, threshold: 2, available: 1 });
             assert_eq!(
-                timers.update(short.as_slice(), &periods, second * 1000) == [Signal::Memory],
-                expect,
+                timers.update(shortage.as_slice(), &periods, second * 1000) == [Signal::Memory],
+                expected,
                 "{second}"
             );
-        };
-        check(0, true, false);
-        check(80, false, false);
-        check(100, true, false);
-        check(189, true, false);
-        check(190, true, true);
-        check(191, false, false);
+        }
     }
 }

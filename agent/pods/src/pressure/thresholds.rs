@@ -172,15 +172,17 @@ mod tests {
 
     #[test]
     fn parses_and_formats() {
-        let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Thresholds>(), expect) {
-            (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.to_string().contains(expect), "{text}: {why}"),
-            (read, _) => panic!("{text}: {read:?}"),
+        let check = |text: &str, expected: Result<&str, &str>| match (text.parse::<Thresholds>(), expected) {
+            (Ok(parsed), Ok(expected)) => assert_eq!(parsed.to_string(), expected, "{text}"),
+            (Err(error), Err(expected)) => assert!(error.to_string().contains(expected), "{text}: {error}"),
+            (parsed, _) => panic!("{text}: {parsed:?}"),
         };
+
         check("", Ok(""));
         check("memory.available<1Gi", Ok("memory.available<1Gi"));
         check("memory.available<0.5Gi, nodefs.inodesFree<7.5%", Ok("memory.available<512Mi,nodefs.inodesFree<7.5%"));
         check("nodefs.available<0%,imagefs.available<100%", Ok(""));
+
         let default = Thresholds::default();
         assert_eq!(default.to_string().parse(), Ok(default));
         check("memory.available", Err("is not SIGNAL<AMOUNT"));
@@ -197,23 +199,25 @@ mod tests {
 
     #[test]
     fn detects_shortages() {
-        let check = |signal: Signal, available: u64, capacity: u64, threshold: Option<u64>| {
+        for (signal, available, capacity, threshold) in [
+            (Signal::Memory, 100 << 20, 1 << 40, None),
+            (Signal::Memory, (100 << 20) - 1, 1 << 40, Some(100 << 20)),
+            (Signal::NodeFs, 5, 100, None),
+            (Signal::NodeFs, 4, 100, Some(5)),
+            (Signal::ImageFs, 4, 100, Some(5)),
+            (Signal::NodeFsInodes, 5, 100, None),
+            (Signal::ImageFsInodes, 4, 100, Some(5)),
+            (Signal::Pids, 3000, 32_768, Some(3276)),
+        ] {
             let observed = SignalReadings {
                 amounts: [(signal, Amount { available, capacity })].into(),
                 ..SignalReadings::default()
             };
-            let expect: Vec<_> =
+            let expected: Vec<_> =
                 threshold.map(|threshold| Shortage { signal, threshold, available }).into_iter().collect();
-            assert_eq!(Thresholds::default().shortages(&observed), expect, "{signal:?} {available} of {capacity}");
+
+            assert_eq!(Thresholds::default().shortages(&observed), expected, "{signal:?} {available} of {capacity}");
             assert_eq!(Thresholds::none().shortages(&observed), []);
-        };
-        check(Signal::Memory, 100 << 20, 1 << 40, None);
-        check(Signal::Memory, (100 << 20) - 1, 1 << 40, Some(100 << 20));
-        check(Signal::NodeFs, 5, 100, None);
-        check(Signal::NodeFs, 4, 100, Some(5));
-        check(Signal::ImageFs, 4, 100, Some(5));
-        check(Signal::NodeFsInodes, 5, 100, None);
-        check(Signal::ImageFsInodes, 4, 100, Some(5));
-        check(Signal::Pids, 3000, 32_768, Some(3276));
+        }
     }
 }

@@ -181,14 +181,16 @@ mod tests {
             json!({"env": [{"name": "A", "value": "1"}], "ports": [{"name": "web", "containerPort": 8080}]}),
         )
         .unwrap();
-        let check = |probe: skiff_json::Value, expect: Result<ProbeCheck, &str>| {
+
+        let check = |probe: skiff_json::Value, expected: Result<ProbeCheck, &str>| {
             let probe: Probe = skiff_json::from_value(probe).unwrap();
-            let got = ProbeCheck::from_probe(&probe, &container);
-            match expect {
-                Ok(run) => assert_eq!(got, Ok(run)),
-                Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+            let actual = ProbeCheck::from_probe(&probe, &container);
+            match expected {
+                Ok(run) => assert_eq!(actual, Ok(run)),
+                Err(part) => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
             }
         };
+
         check(json!({"exec": {"command": ["a$(A)$(B)"]}}), Ok(ProbeCheck::Exec(vec!["a1$(B)".into()])));
         let http = ProbeCheck::Http(HttpGet {
             host: String::new(),

@@ -98,12 +98,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages() {
+    fn health_messages_use_grpc_framing() {
         assert_eq!(encode(""), [0, 0, 0, 0, 0]);
         assert_eq!(encode("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
         assert_eq!(encode(&"x".repeat(200))[5..8], [0x0a, 200, 1]);
-        for (frame, expect) in [(&[0, 0, 0, 0, 2, 8, 1][..], Some(1)), (&[0, 0, 0, 0, 0], Some(0)), (&[0], None)] {
-            assert_eq!(decode(frame), expect);
+
+        for (frame, expected) in [(&[0, 0, 0, 0, 2, 8, 1][..], Some(1)), (&[0, 0, 0, 0, 0], Some(0)), (&[0], None)] {
+            assert_eq!(decode(frame), expected);
         }
     }
 }

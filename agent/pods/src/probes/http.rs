@@ -226,18 +226,19 @@ mod tests {
 
     #[test]
     fn locations_are_resolved_against_the_request() {
-        let check = |location: &str, expect: &str| {
+        for (location, expected) in [
+            ("/c", "false pod:8080/c"),
+            ("c d?é#top", "false pod:8080/a/c%20d?%C3%A9"),
+            ("../c/./?u=http://x/..", "false pod:8080/c/?u=http://x/.."),
+            ("..", "false pod:8080/"),
+            ("?r", "false pod:8080/a/b?r"),
+            ("//other/c", "false other:80/c"),
+            ("https://pod", "true pod:443/"),
+            ("http://[::1]:81/c?d", "false [::1]:81/c?d"),
+        ] {
             let next = get(&[]).follow_redirect(location).unwrap();
-            assert_eq!(format!("{} {}{}", next.tls, next.authority(), next.path), expect, "{location}");
-        };
-        check("/c", "false pod:8080/c");
-        check("c d?é#top", "false pod:8080/a/c%20d?%C3%A9");
-        check("../c/./?u=http://x/..", "false pod:8080/c/?u=http://x/..");
-        check("..", "false pod:8080/");
-        check("?r", "false pod:8080/a/b?r");
-        check("//other/c", "false other:80/c");
-        check("https://pod", "true pod:443/");
-        check("http://[::1]:81/c?d", "false [::1]:81/c?d");
+            assert_eq!(format!("{} {}{}", next.tls, next.authority(), next.path), expected, "{location}");
+        }
     }
 
     #[test]
@@ -246,10 +247,12 @@ mod tests {
             let request = get.request("probe").unwrap();
             request.headers().get_all(name).iter().map(|value| value.to_str().unwrap().to_owned()).collect()
         };
+
         assert_eq!(values(&get(&[("accept", "text/plain")]), "accept"), ["text/plain"]);
         assert!(values(&get(&[("Accept", "")]), "accept").is_empty());
         assert!(values(&get(&[("User-Agent", "")]), "user-agent").is_empty());
         assert_eq!(values(&get(&[("Host", "")]), "host"), ["pod:8080"]);
+
         let named = get(&[("Host", "shop.example")]);
         assert_eq!(values(&named.follow_redirect("/c").unwrap(), "host"), ["shop.example"]);
         assert_eq!(values(&named.follow_redirect("http://pod:81/").unwrap(), "host"), ["pod:81"]);

@@ -203,12 +203,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streaks() {
-        let check = |looks: &str, thresholds: (u32, u32), expect: &[Option<bool>]| {
+    fn result_is_reported_once_a_streak_reaches_its_threshold() {
+        let check = |results: &str, thresholds: (u32, u32), expected: &[Option<bool>]| {
             let mut streak = Streak::default();
-            let got: Vec<_> = looks.chars().map(|look| streak.count(look == '+', thresholds.0, thresholds.1)).collect();
-            assert_eq!(got, expect, "{looks}");
+            let actual: Vec<_> =
+                results.chars().map(|result| streak.count(result == '+', thresholds.0, thresholds.1)).collect();
+            assert_eq!(actual, expected, "{results}");
         };
+
         check("+-+", (1, 2), &[Some(true), None, Some(true)]);
         check("---", (1, 3), &[None, None, Some(false)]);
         check("--+--", (1, 3), &[None, None, Some(true), None, None]);

@@ -102,6 +102,7 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (client, server) =
             tokio::join!(wrap(stream, "localhost"), acceptor.accept(listener.accept().await.unwrap().0));
+
         client.unwrap();
         assert_eq!(server.unwrap().get_ref().1.server_name(), Some("localhost"));
     }

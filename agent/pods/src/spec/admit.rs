@@ -187,19 +187,20 @@ mod tests {
     #[test]
     fn allows_only_namespaced_sysctls() {
         let allowed: Vec<String> = ["kernel.msg*", "net.core.somaxconn", "kernel.*"].map(str::to_owned).to_vec();
-        let check = |name: &str, more: Value, allowed: &[String], expect: &str| {
-            let mut spec = more;
+        let check = |name: &str, base_spec: Value, allowed: &[String], expected: &str| {
+            let mut spec = base_spec;
             spec["securityContext"] = json!({"sysctls": [{"name": name, "value": "1"}]});
-            let end = rejection(&pod(spec), allowed, PLAIN);
-            match expect {
-                "" => assert_eq!(end, None, "{name}"),
+            let outcome = rejection(&pod(spec), allowed, PLAIN);
+            match expected {
+                "" => assert_eq!(outcome, None, "{name}"),
                 part => {
-                    let end = end.unwrap();
-                    assert_eq!(end.reason, "SysctlForbidden");
-                    assert!(end.message.contains(part), "{name}: {}", end.message);
+                    let outcome = outcome.unwrap();
+                    assert_eq!(outcome.reason, "SysctlForbidden");
+                    assert!(outcome.message.contains(part), "{name}: {}", outcome.message);
                 }
             }
         };
+
         check("net.ipv4.tcp_syncookies", json!({}), &[], "");
         check("net/ipv4/tcp_syncookies", json!({}), &[], "");
         check("kernel.shm_rmid_forced", json!({}), &[], "");
@@ -208,6 +209,7 @@ mod tests {
         check("kernel.msgmax", json!({}), &allowed, "");
         check("net.core.somaxconn", json!({}), &allowed, "");
         check("net.core.somaxconn2", json!({}), &allowed, "not allowlisted");
+
         // Even allowlisted sysctls must be namespaced.
         check("kernel.printk_ratelimit_burst", json!({}), &allowed, "is not namespaced");
         check("kernel/core_pattern", json!({}), &allowed, "is not namespaced");
@@ -218,34 +220,38 @@ mod tests {
 
     #[test]
     fn rejects_unenforceable_security_settings() {
-        let check = |spec: Value, host: HostSecurity, expect: Option<&str>| {
-            let end = rejection(&pod(spec.clone()), &[], host);
-            assert_eq!(end.as_ref().map(|end| end.reason.as_str()), expect, "{spec}");
+        let check = |spec: Value, host: HostSecurity, expected: Option<&str>| {
+            let outcome = rejection(&pod(spec.clone()), &[], host);
+            assert_eq!(outcome.as_ref().map(|outcome| outcome.reason.as_str()), expected, "{spec}");
         };
-        let own = |context: Value| json!({"containers": [{"name": "c", "securityContext": context}]});
+
+        let with_context = |context: Value| json!({"containers": [{"name": "c", "securityContext": context}]});
         check(json!({}), PLAIN, None);
         check(json!({"os": {"name": "linux"}}), PLAIN, None);
         check(json!({"os": {"name": "windows"}}), PLAIN, Some("PodOSNotSupported"));
-        check(own(json!({"appArmorProfile": {"type": "RuntimeDefault"}})), PLAIN, Some("AppArmor"));
-        check(own(json!({"appArmorProfile": {"type": "Unconfined"}})), PLAIN, None);
+        check(with_context(json!({"appArmorProfile": {"type": "RuntimeDefault"}})), PLAIN, Some("AppArmor"));
+        check(with_context(json!({"appArmorProfile": {"type": "Unconfined"}})), PLAIN, None);
         check(
             json!({"securityContext": {"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}}}),
             PLAIN,
             Some("AppArmor"),
         );
-        check(own(json!({"seLinuxOptions": {"level": "s0"}})), PLAIN, None);
+        check(with_context(json!({"seLinuxOptions": {"level": "s0"}})), PLAIN, None);
         check(
-            own(json!({"seLinuxOptions": {"level": "s0"}})),
+            with_context(json!({"seLinuxOptions": {"level": "s0"}})),
             HostSecurity { selinux: true, ..PLAIN },
             Some("SELinux"),
         );
+
         let mut annotated = pod(json!({}));
         let key = "container.apparmor.security.beta.kubernetes.io/c".to_owned();
         annotated.metadata.annotations = Some([(key, "runtime/default".to_owned())].into());
-        assert_eq!(rejection(&annotated, &[], PLAIN).map(|end| end.reason), Some("AppArmor".to_owned()));
+        assert_eq!(rejection(&annotated, &[], PLAIN).map(|outcome| outcome.reason), Some("AppArmor".to_owned()));
         assert_eq!(
             ignored(
-                &pod(own(json!({"seLinuxOptions": {"level": "s0"}, "windowsOptions": {"runAsUserName": "a"}}))),
+                &pod(with_context(
+                    json!({"seLinuxOptions": {"level": "s0"}, "windowsOptions": {"runAsUserName": "a"}})
+                )),
                 PLAIN
             )
             .len(),
@@ -270,20 +276,19 @@ mod tests {
 
     #[test]
     fn reports_unsupported_container_settings() {
-        let container = |container: Value, part: &str| {
+        let check = |container: Value, part: &str| {
             let mut container = container;
             container["name"] = json!("c");
             let pod = pod(json!({"containers": [container]}));
-            let got = unsupported_container(&pod, &pod.spec.as_ref().unwrap().containers[0]);
+            let actual = unsupported_container(&pod, &pod.spec.as_ref().unwrap().containers[0]);
+
             match part {
-                "" => assert_eq!(got, Ok(())),
-                part => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+                "" => assert_eq!(actual, Ok(())),
+                part => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
             }
         };
-        container(
-            json!({"securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, "procMount": "Default"}}),
-            "",
-        );
-        container(json!({"securityContext": {"procMount": "Unmasked"}}), "hostUsers");
+
+        check(json!({"securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, "procMount": "Default"}}), "");
+        check(json!({"securityContext": {"procMount": "Unmasked"}}), "hostUsers");
     }
 }

@@ -85,11 +85,13 @@ mod tests {
 
     #[test]
     fn requested_profile_is_applied_or_rejected() {
-        let check = |requested_profile, privileged, loaded, expect: &str| {
-            let got = profile(requested_profile, privileged, loaded).unwrap_or(Some("refused".into()));
-            assert_eq!(got.unwrap_or_default(), expect, "{requested_profile:?} of {loaded:?}");
+        let check = |requested_profile, privileged, loaded, expected: &str| {
+            let actual = profile(requested_profile, privileged, loaded).unwrap_or(Some("refused".into()));
+            assert_eq!(actual.unwrap_or_default(), expected, "{requested_profile:?} of {loaded:?}");
         };
-        let (own, both) = (Some("own (enforce)\n"), Some("own (enforce)\nskiff-default (enforce)\n"));
+
+        let own = Some("own (enforce)\n");
+        let both = Some("own (enforce)\nskiff-default (enforce)\n");
         check(ProfileRequest::Unspecified, false, own, "");
         check(ProfileRequest::Unspecified, false, both, DEFAULT);
         check(ProfileRequest::Unspecified, true, both, "");

@@ -23,11 +23,12 @@ mod tests {
 
     #[test]
     fn parses_bits_per_second() {
-        let check = |direction: &str, text: &str, expect: Option<[Option<u64>; 2]>| {
+        let check = |direction: &str, text: &str, expected: Option<[Option<u64>; 2]>| {
             let mut pod = Pod::default();
             pod.metadata.annotations = Some([(format!("kubernetes.io/{direction}-bandwidth"), text.to_owned())].into());
-            assert_eq!(of(&pod).ok(), expect, "{text}");
+            assert_eq!(of(&pod).ok(), expected, "{text}");
         };
+
         check("ingress", "10M", Some([Some(10_000_000), None]));
         check("egress", "1Ki", Some([None, Some(1024)]));
         ["fast", "10m", "-1G", "2P"].into_iter().for_each(|text| check("egress", text, None));

@@ -67,10 +67,12 @@ mod tests {
     #[test]
     fn expansion_within_the_budget_is_unchanged() {
         let lookup = |name: &str| (name == "A").then_some("value");
+
         for text in ["", "$(A)", "$(A)$$(A", "$$$(A)$$$", "$(B)$($(", "$$)$$", "é$(A)é$"] {
-            let expect = skiff_types::expand::expand(text, |name| lookup(name).map(str::to_owned));
-            assert_eq!(Budget::new("it", 5).expand(text, lookup), Ok(expect), "{text}");
+            let expected = skiff_types::expand::expand(text, |name| lookup(name).map(str::to_owned));
+            assert_eq!(Budget::new("it", 5).expand(text, lookup), Ok(expected), "{text}");
         }
+
         assert!(Budget::new("it", 9).expand("$(A)$(A)", lookup).unwrap_err().contains("limit of 9 bytes"));
     }
 }

@@ -25,16 +25,18 @@ mod tests {
     use skiff_json::{Value, json};
 
     #[test]
-    fn by_priority_or_source() {
-        let check = |pod: Value, expect: bool| {
-            assert_eq!(is_critical(&skiff_json::from_value(pod.clone()).unwrap()), expect, "{pod}");
-        };
-        let noted = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
-        check(json!({}), false);
-        check(json!({"spec": {"priority": 1_000_000_000, "containers": []}}), false);
-        check(json!({"spec": {"priority": 2_000_000_000, "containers": []}}), true);
-        check(noted("kubernetes.io/config.source", "api"), false);
-        check(noted("kubernetes.io/config.source", "file"), true);
-        check(noted("kubernetes.io/config.mirror", "a1b2"), false);
+    fn pod_is_critical_by_priority_or_source() {
+        let annotated = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
+
+        for (pod, expected) in [
+            (json!({}), false),
+            (json!({"spec": {"priority": 1_000_000_000, "containers": []}}), false),
+            (json!({"spec": {"priority": 2_000_000_000, "containers": []}}), true),
+            (annotated("kubernetes.io/config.source", "api"), false),
+            (annotated("kubernetes.io/config.source", "file"), true),
+            (annotated("kubernetes.io/config.mirror", "a1b2"), false),
+        ] {
+            assert_eq!(is_critical(&skiff_json::from_value(pod.clone()).unwrap()), expected, "{pod}");
+        }
     }
 }

@@ -228,22 +228,24 @@ mod tests {
     }
 
     #[test]
-    fn sources() {
-        let check = |container: skiff_json::Value, expect: Result<&[(&str, &str)], &str>| {
+    fn variables_are_resolved_from_every_source() {
+        let check = |container: skiff_json::Value, expected: Result<&[(&str, &str)], &str>| {
             let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"},
                 "spec": {"containers": [container], "enableServiceLinks": false}}))
             .unwrap();
             let own = &pod.spec.as_ref().unwrap().containers[0];
-            let got = environment(&pod, own, &desired(), &DownwardContext::default(), NodeCapacity::default());
-            match expect {
+            let actual = environment(&pod, own, &desired(), &DownwardContext::default(), NodeCapacity::default());
+
+            match expected {
                 Ok(pairs) => {
                     let pairs: Vec<_> =
                         pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-                    assert_eq!(got, Ok(pairs));
+                    assert_eq!(actual, Ok(pairs));
                 }
-                Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+                Err(part) => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
             }
         };
+
         check(
             json!({"name": "c", "env": [{"name": "A", "value": "x"}, {"name": "B", "value": "$(A)$(NO)$$(A)"}]}),
             Ok(&[("A", "x"), ("B", "x$(NO)$(A)")]),
@@ -273,10 +275,11 @@ mod tests {
     }
 
     #[test]
-    fn services() {
+    fn services_of_the_namespace_become_variables() {
         let desired = desired();
         let variables: Vec<_> = linked_services(&desired.services, "n", true).flat_map(service_variables).collect();
-        let get = |name: &str| variables.iter().find(|(have, _)| have == name).map(|(_, value)| value.as_str());
+        let get = |name: &str| variables.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+
         assert_eq!(get("MY_WEB_SERVICE_HOST"), Some("10.43.0.7"));
         assert_eq!(get("MY_WEB_SERVICE_PORT_HTTP"), Some("80"));
         assert_eq!(get("MY_WEB_PORT_80_TCP"), Some("tcp://10.43.0.7:80"));

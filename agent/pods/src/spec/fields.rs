@@ -64,7 +64,7 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn paths() {
+    fn field_paths_resolve_to_pod_values() {
         let pod: Pod = skiff_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "1", "b/c": "x\"y"}},
             "spec": {"containers": [], "serviceAccountName": "sa"}
@@ -75,19 +75,21 @@ mod tests {
             host_ips: vec!["1.1.1.1".into()],
             pod_ips: vec!["2.2.2.2".into()],
         };
-        let check = |path: &str, volume: bool, expect: Option<&str>| {
-            assert_eq!(field(&pod, path, &situation, volume).ok().as_deref(), expect, "{path}");
-        };
-        check("metadata.name", false, Some("p"));
-        check("metadata.labels['b/c']", false, Some("x\"y"));
-        check("metadata.labels['none']", false, Some(""));
-        check("metadata.labels", true, Some("a=\"1\"\nb/c=\"x\\\"y\""));
-        check("metadata.labels", false, None);
-        check("metadata.annotations", true, Some(""));
-        check("spec.nodeName", false, Some("node"));
-        check("spec.serviceAccountName", false, Some("sa"));
-        check("status.podIP", false, Some("2.2.2.2"));
-        check("status.hostIPs", false, Some("1.1.1.1"));
-        check("status.phase", false, None);
+
+        for (path, volume, expected) in [
+            ("metadata.name", false, Some("p")),
+            ("metadata.labels['b/c']", false, Some("x\"y")),
+            ("metadata.labels['none']", false, Some("")),
+            ("metadata.labels", true, Some("a=\"1\"\nb/c=\"x\\\"y\"")),
+            ("metadata.labels", false, None),
+            ("metadata.annotations", true, Some("")),
+            ("spec.nodeName", false, Some("node")),
+            ("spec.serviceAccountName", false, Some("sa")),
+            ("status.podIP", false, Some("2.2.2.2")),
+            ("status.hostIPs", false, Some("1.1.1.1")),
+            ("status.phase", false, None),
+        ] {
+            assert_eq!(field(&pod, path, &situation, volume).ok().as_deref(), expected, "{path}");
+        }
     }
 }

@@ -263,56 +263,61 @@ mod tests {
     }
 
     #[test]
-    fn limits_for_the_kernel() {
-        let check = |resources: skiff_json::Value, shares: u64, quota: i64, memory: u64| {
-            let got = container_resources(&container(resources.clone()));
-            assert_eq!((got.cpu_shares, got.cpu_quota_us, got.memory_bytes), (shares, quota, memory), "{resources}");
-        };
-        check(json!({}), 2, 0, 0);
-        check(json!({"requests": {"cpu": "250m", "memory": "64Mi"}}), 256, 0, 0);
-        check(json!({"limits": {"cpu": "2", "memory": "64Mi"}}), 2048, 200_000, 64 << 20);
-        check(json!({"limits": {"cpu": "1m"}}), 2, 1000, 0);
+    fn resources_become_cgroup_limits() {
+        for (resources, shares, quota, memory) in [
+            (json!({}), 2, 0, 0),
+            (json!({"requests": {"cpu": "250m", "memory": "64Mi"}}), 256, 0, 0),
+            (json!({"limits": {"cpu": "2", "memory": "64Mi"}}), 2048, 200_000, 64 << 20),
+            (json!({"limits": {"cpu": "1m"}}), 2, 1000, 0),
+        ] {
+            let actual = container_resources(&container(resources.clone()));
+            assert_eq!(
+                (actual.cpu_shares, actual.cpu_quota_us, actual.memory_bytes),
+                (shares, quota, memory),
+                "{resources}"
+            );
+        }
     }
 
     #[test]
     fn pod_cpu_weight_follows_requests() {
-        let check = |init: &str, policy: Option<&str>, expect: u64| {
+        for (init, policy, expected) in [("500m", None, 1024), ("2", None, 2048), ("500m", Some("Always"), 1536)] {
             let init = json!({"restartPolicy": policy, "resources": {"requests": {"cpu": init}}});
             let pod =
                 json!({"spec": {"initContainers": [init], "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
-            assert_eq!(pod_resources(&skiff_json::from_value(pod).unwrap()).cpu_shares, expect, "{init}");
-        };
-        check("500m", None, 1024);
-        check("2", None, 2048);
-        check("500m", Some("Always"), 1536);
+            assert_eq!(pod_resources(&skiff_json::from_value(pod).unwrap()).cpu_shares, expected, "{init}");
+        }
     }
 
     #[test]
-    fn classes() {
-        let check = |resources: skiff_json::Value, expect: &str| {
+    fn qos_class_follows_requests_and_limits() {
+        for (resources, expected) in [
+            (json!({}), "BestEffort"),
+            (json!({"requests": {"cpu": "1"}}), "Burstable"),
+            (json!({"limits": {"cpu": "1", "memory": "1Gi"}}), "Guaranteed"),
+            (json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}), "Burstable"),
+        ] {
             let pod: Pod =
                 skiff_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
                     .unwrap();
-            assert_eq!(qos_class(&pod), expect, "{pod:?}");
-        };
-        check(json!({}), "BestEffort");
-        check(json!({"requests": {"cpu": "1"}}), "Burstable");
-        check(json!({"limits": {"cpu": "1", "memory": "1Gi"}}), "Guaranteed");
-        check(json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}), "Burstable");
+            assert_eq!(qos_class(&pod), expected, "{pod:?}");
+        }
     }
 
     #[test]
-    fn resource_fields() {
+    fn resource_fields_are_scaled_by_their_divisor() {
         let node = NodeCapacity { cpu_millis: 4000, memory_bytes: 8 << 30, ephemeral_storage_bytes: 0 };
         let own = container(json!({"limits": {"cpu": "1500m", "memory": "100Mi"}}));
-        let check = |container: &Container, resource: &str, divisor: &str, expect: &str| {
+
+        let check = |container: &Container, resource: &str, divisor: &str, expected: &str| {
             let divisor = Quantity(divisor.into());
             assert_eq!(
                 resource_field(container, resource, Some(&divisor), node).unwrap_or_default(),
-                expect,
+                expected,
                 "{resource}"
             );
         };
+
         check(&own, "limits.cpu", "1", "2");
         check(&own, "limits.cpu", "1m", "1500");
         check(&own, "requests.memory", "1Mi", "100");

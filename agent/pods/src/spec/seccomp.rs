@@ -40,15 +40,17 @@ mod tests {
     fn container_profile_overrides_pod() {
         let local = |name: &str| json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}});
         let pod = skiff_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
-        let check = |own: Value, expect: Result<Option<&str>, ()>| {
+
+        for (own, expected) in [
+            (json!({}), Ok(Some("pod"))),
+            (local("a/own"), Ok(Some("a/own"))),
+            (json!({"seccompProfile": {"type": "RuntimeDefault"}}), Ok(None)),
+            (json!({"privileged": true}), Ok(None)),
+            (local("/etc/shadow"), Err(())),
+            (local("a/../../key"), Err(())),
+        ] {
             let container = skiff_json::from_value(json!({"securityContext": own})).unwrap();
-            assert_eq!(profile_name(&pod, &container).map_err(drop), expect, "{own}");
-        };
-        check(json!({}), Ok(Some("pod")));
-        check(local("a/own"), Ok(Some("a/own")));
-        check(json!({"seccompProfile": {"type": "RuntimeDefault"}}), Ok(None));
-        check(json!({"privileged": true}), Ok(None));
-        check(local("/etc/shadow"), Err(()));
-        check(local("a/../../key"), Err(()));
+            assert_eq!(profile_name(&pod, &container).map_err(drop), expected, "{own}");
+        }
     }
 }

@@ -418,14 +418,15 @@ mod tests {
     }
 
     #[test]
-    fn commands() {
-        let check = |container: skiff_json::Value, expect: &[&str]| {
-            let got = spec(json!({}), container, "").unwrap();
-            assert_eq!(got.args, expect);
-            assert_eq!(got.env[0].1, "own");
-            assert_eq!((got.stop_signal, got.id.as_str()), (libc::SIGQUIT, "c-2"));
-            assert_eq!(got.log.unwrap().path, PathBuf::from("/l/n_p_u/c/2.log"));
+    fn command_and_args_override_the_image() {
+        let check = |container: skiff_json::Value, expected: &[&str]| {
+            let actual = spec(json!({}), container, "").unwrap();
+            assert_eq!(actual.args, expected);
+            assert_eq!(actual.env[0].1, "own");
+            assert_eq!((actual.stop_signal, actual.id.as_str()), (libc::SIGQUIT, "c-2"));
+            assert_eq!(actual.log.unwrap().path, PathBuf::from("/l/n_p_u/c/2.log"));
         };
+
         check(json!({}), &["entry", "cmd"]);
         check(json!({"args": ["x"]}), &["entry", "x"]);
         check(json!({"command": ["sh"]}), &["sh"]);
@@ -433,32 +434,33 @@ mod tests {
     }
 
     #[test]
-    fn users() {
-        let check =
-            |pod: skiff_json::Value, container: skiff_json::Value, user: &str, expect: Result<Option<u32>, &str>| {
-                let got = spec(pod, json!({ "securityContext": container }), user).map(|spec| spec.security.uid);
-                match expect {
-                    Ok(uid) => assert_eq!(got, Ok(uid)),
-                    Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
-                }
-            };
-        check(json!({}), json!({}), "", Ok(None));
-        check(json!({"runAsUser": 5}), json!({}), "", Ok(Some(5)));
-        check(json!({"runAsUser": 5}), json!({"runAsUser": 6}), "", Ok(Some(6)));
-        check(json!({"runAsNonRoot": true}), json!({}), "", Err("will run as root"));
-        check(json!({"runAsNonRoot": true}), json!({}), "web", Err("non-numeric user (web)"));
-        check(json!({"runAsNonRoot": true}), json!({}), "1000:0", Ok(None));
-        check(json!({"runAsNonRoot": true}), json!({"runAsUser": 0}), "", Err("breaks non-root"));
-        check(json!({"runAsUser": -1}), json!({}), "", Err("out of range"));
+    fn user_follows_the_security_context() {
+        for (pod, container, user, expected) in [
+            (json!({}), json!({}), "", Ok(None)),
+            (json!({"runAsUser": 5}), json!({}), "", Ok(Some(5))),
+            (json!({"runAsUser": 5}), json!({"runAsUser": 6}), "", Ok(Some(6))),
+            (json!({"runAsNonRoot": true}), json!({}), "", Err("will run as root")),
+            (json!({"runAsNonRoot": true}), json!({}), "web", Err("non-numeric user (web)")),
+            (json!({"runAsNonRoot": true}), json!({}), "1000:0", Ok(None)),
+            (json!({"runAsNonRoot": true}), json!({"runAsUser": 0}), "", Err("breaks non-root")),
+            (json!({"runAsUser": -1}), json!({}), "", Err("out of range")),
+        ] {
+            let actual = spec(pod, json!({ "securityContext": container }), user).map(|spec| spec.security.uid);
+            match expected {
+                Ok(uid) => assert_eq!(actual, Ok(uid)),
+                Err(part) => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
+            }
+        }
     }
 
     #[test]
-    fn mounts_in_order() {
+    fn parents_are_mounted_first() {
         let container = json!({"volumeMounts": [{"name": "v", "mountPath": "/a/b", "subPathExpr": "$(A)"}, {"name": "v", "mountPath": "/a", "readOnly": true}]});
-        let got = spec(json!({}), container, "").unwrap().mounts;
-        let targets: Vec<_> = got.iter().map(|mount| mount.target.as_str()).collect();
+        let actual = spec(json!({}), container, "").unwrap().mounts;
+        let targets: Vec<_> = actual.iter().map(|mount| mount.target.as_str()).collect();
+
         assert_eq!(targets, ["/a", "/a/b", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/termination-log"]);
-        assert_eq!((got[0].read_only, got[1].sub_path.as_str()), (true, "own"));
+        assert_eq!((actual[0].read_only, actual[1].sub_path.as_str()), (true, "own"));
         assert!(spec(json!({}), json!({"volumeMounts": [{"name": "no", "mountPath": "/a"}]}), "").is_err());
         assert!(
             spec(json!({}), json!({"volumeMounts": [{"name": "v", "mountPath": "/a", "subPath": "../x"}]}), "")
@@ -467,24 +469,26 @@ mod tests {
     }
 
     #[test]
-    fn signals() {
-        for (text, expect) in
+    fn stop_signal_is_parsed_by_name_or_number() {
+        for (text, expected) in
             [("", 15), ("SIGUSR1", 10), ("usr1", 10), ("9", 9), ("SIGRTMIN+3", 37), ("0", 15), ("junk", 15)]
         {
-            assert_eq!(signal_number(text), expect, "{text}");
+            assert_eq!(signal_number(text), expected, "{text}");
         }
     }
 
     #[test]
     fn no_seccomp_profile_is_unconfined_unless_the_node_has_a_default() {
-        let check = |kind: Option<&str>, expect: [bool; 2]| {
+        let check = |kind: Option<&str>, expected: [bool; 2]| {
             let profile = kind.map(|kind| json!({"type": kind}));
             let container = skiff_json::from_value(json!({"securityContext": {"seccompProfile": profile}})).unwrap();
             let unconfined = |default| {
                 security(&Pod::default(), &container, &ImageConfig::default(), default).unwrap().seccomp_unconfined
             };
-            assert_eq!([false, true].map(unconfined), expect, "{kind:?}");
+
+            assert_eq!([false, true].map(unconfined), expected, "{kind:?}");
         };
+
         check(None, [true, false]);
         check(Some("RuntimeDefault"), [false, false]);
         check(Some("Unconfined"), [true, true]);

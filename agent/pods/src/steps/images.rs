@@ -117,8 +117,10 @@ mod tests {
     async fn a_transfer_blocks_only_its_own_image() {
         let locks = ImageLocks::default();
         let held = locks.lock("nginx").await;
+
         assert!(locks.lock("docker.io/library/nginx:latest").now_or_never().is_none());
         assert!(locks.lock("redis").now_or_never().is_some());
+
         drop(held);
         assert!(locks.lock("nginx").now_or_never().is_some());
         assert_eq!(locks.0.lock().await.len(), 1, "unused locks are dropped");

@@ -36,11 +36,14 @@ mod tests {
 
     #[test]
     fn waits_only_for_tcp_sockets_in_use() {
-        let check = |sockstat: &str, expect: bool| assert_eq!(has_connections(sockstat), expect, "{sockstat}");
-        check("sockets: used 0\nTCP: inuse 1 orphan 1 tw 0 alloc 9 mem 3\nUDP: inuse 0 mem 1\n", true);
-        check("sockets: used 2\nTCP: inuse 0 orphan 7 tw 900 alloc 9 mem 3\nUDP: inuse 2 mem 1\n", false);
-        check("TCP6: inuse 20\nUDP6: inuse 0\n", true);
-        check("TCP6: inuse 0\nUDP6: inuse 0\n", false);
-        check("", false);
+        for (sockstat, expected) in [
+            ("sockets: used 0\nTCP: inuse 1 orphan 1 tw 0 alloc 9 mem 3\nUDP: inuse 0 mem 1\n", true),
+            ("sockets: used 2\nTCP: inuse 0 orphan 7 tw 900 alloc 9 mem 3\nUDP: inuse 2 mem 1\n", false),
+            ("TCP6: inuse 20\nUDP6: inuse 0\n", true),
+            ("TCP6: inuse 0\nUDP6: inuse 0\n", false),
+            ("", false),
+        ] {
+            assert_eq!(has_connections(sockstat), expected, "{sockstat}");
+        }
     }
 }

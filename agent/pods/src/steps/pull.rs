@@ -116,9 +116,10 @@ mod tests {
 
     #[test]
     fn frees_space_only_if_it_can_help() {
-        let check = |needed, stored, free, expect: &[u64]| {
-            assert_eq!(space_targets(needed, stored, |bytes| bytes <= free), expect)
+        let check = |needed, stored, free, expected: &[u64]| {
+            assert_eq!(space_targets(needed, stored, |bytes| bytes <= free), expected)
         };
+
         check(10, 100, 0, &[40, u64::MAX]);
         check(100, 10, 60, &[400, u64::MAX]);
         check(100, 10, 59, &[]);
@@ -127,12 +128,13 @@ mod tests {
 
     #[test]
     fn formats_progress() {
-        let check = |bytes, bytes_total, expect: Option<&str>| {
+        let check = |bytes, bytes_total, expected: Option<&str>| {
             assert_eq!(
                 progress_text(PullProgress { bytes, bytes_total, ..PullProgress::default() }).as_deref(),
-                expect
+                expected
             );
         };
+
         check(0, 0, None);
         check(500_000, 2_000_000, Some("25% of 2.0 MB"));
         check(u64::MAX, 100_000, Some("100% of 0.1 MB"));

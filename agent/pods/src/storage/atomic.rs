@@ -160,18 +160,21 @@ mod tests {
     fn replaces_files_atomically() {
         let temp = skiff_test_support::temp_dir("atomic");
         let dir = temp.path().to_owned();
+
         let files = |pairs: &[(&'static str, &'static str)]| -> Files<'static> {
             pairs
                 .iter()
                 .map(|(path, text)| (*path, File { bytes: text.as_bytes().into(), mode: 0o644, owner: None }))
                 .collect()
         };
+
         assert!(write(&dir, &files(&[("a", "1"), ("d/b", "2")]), None).unwrap());
         assert_eq!(fs::read_to_string(dir.join("d/b")).unwrap(), "2");
+
         let open = fs::File::open(dir.join("a")).unwrap();
         assert!(!write(&dir, &files(&[("a", "1"), ("d/b", "2")]), None).unwrap(), "nothing changed");
         assert!(write(&dir, &files(&[("a", "3"), ("../../e", "4")]), None).unwrap());
-        assert_eq!(io::read_to_string(open).unwrap(), "1", "an open file stays");
+        assert_eq!(io::read_to_string(open).unwrap(), "1", "an open file keeps its old content");
         assert_eq!(fs::read_to_string(dir.join("a")).unwrap(), "3");
         assert_eq!(fs::read_to_string(dir.join("e")).unwrap(), "4");
         assert!(!dir.join("d").exists());
@@ -184,6 +187,7 @@ mod tests {
         let path = temp.path().join("path");
         fs::write(&path, "text").unwrap();
         assert!(has_content(&path, b"text"));
+
         fs::File::options().write(true).open(&path).unwrap().set_len(1 << 40).unwrap();
         assert!(!has_content(&path, b"text"));
     }

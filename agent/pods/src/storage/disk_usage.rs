@@ -86,12 +86,14 @@ mod tests {
         let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("a")).unwrap();
         let empty = disk_usage(&dir);
-        let check = |what: &str, least: u64, inodes: u64| {
+
+        let check = |label: &str, bytes_min: u64, inodes: u64| {
             let found = disk_usage(&dir);
             let bytes = found.bytes - empty.bytes;
-            assert!((least..least + 300_000).contains(&bytes), "{what}: {bytes}");
-            assert_eq!(found.inodes - empty.inodes, inodes, "{what}");
+            assert!((bytes_min..bytes_min + 300_000).contains(&bytes), "{label}: {bytes}");
+            assert_eq!(found.inodes - empty.inodes, inodes, "{label}");
         };
+
         fs::write(dir.join("a/file"), vec![1; 1 << 20]).unwrap();
         fs::hard_link(dir.join("a/file"), dir.join("again")).unwrap();
         std::os::unix::fs::symlink("/", dir.join("elsewhere")).unwrap();

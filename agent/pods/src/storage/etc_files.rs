@@ -234,29 +234,34 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn resolvers() {
+    fn resolv_conf_follows_the_dns_policy() {
         let host = ResolvConf::parse("nameserver 127.0.0.53\nnameserver 9.9.9.9\nsearch lan .\noptions edns0\n");
         assert_eq!(host.nameservers, ["9.9.9.9"]);
-        let check = |spec: skiff_json::Value, expect: &str| {
-            let mut spec = spec;
+
+        for (mut spec, expected) in [
+            (
+                json!({}),
+                "nameserver 10.43.0.10\nsearch n.svc.cluster.local svc.cluster.local cluster.local lan\noptions ndots:5\n",
+            ),
+            (
+                json!({"dnsConfig": {"options": [{"name": "server-search"}]}}),
+                "nameserver 10.43.0.10\nsearch n.search.cluster.local lan\noptions ndots:5\n",
+            ),
+            (json!({"hostNetwork": true}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n"),
+            (json!({"dnsPolicy": "Default"}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n"),
+            (
+                json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x"], "options": [{"name": "ndots", "value": "2"}]}}),
+                "nameserver 1.1.1.1\nsearch x\noptions ndots:2\n",
+            ),
+        ] {
             spec["containers"] = json!([]);
             let spec: PodSpec = skiff_json::from_value(spec).unwrap();
-            assert_eq!(resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text(), expect, "{spec:?}");
-        };
-        check(
-            json!({}),
-            "nameserver 10.43.0.10\nsearch n.svc.cluster.local svc.cluster.local cluster.local lan\noptions ndots:5\n",
-        );
-        check(
-            json!({"dnsConfig": {"options": [{"name": "server-search"}]}}),
-            "nameserver 10.43.0.10\nsearch n.search.cluster.local lan\noptions ndots:5\n",
-        );
-        check(json!({"hostNetwork": true}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n");
-        check(json!({"dnsPolicy": "Default"}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n");
-        check(
-            json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x"], "options": [{"name": "ndots", "value": "2"}]}}),
-            "nameserver 1.1.1.1\nsearch x\noptions ndots:2\n",
-        );
+            assert_eq!(
+                resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text(),
+                expected,
+                "{spec:?}"
+            );
+        }
     }
 
     #[test]
@@ -264,35 +269,37 @@ mod tests {
         let host = ResolvConf::parse("nameserver 127.0.0.1\nsearch lan\n");
         let spec = PodSpec { dns_policy: Some("Default".into()), ..PodSpec::default() };
         let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text();
+
         assert_eq!(text, "nameserver 10.43.0.10\nsearch lan\n");
     }
 
     #[test]
     fn sets_hostname_as_fqdn() {
-        let check = |spec: skiff_json::Value, expect: Result<&str, &str>| {
-            let mut spec = spec;
+        for (mut spec, expected) in [
+            (json!({"subdomain": "s"}), Ok("p")),
+            (json!({"setHostnameAsFQDN": true}), Ok("p")),
+            (json!({"setHostnameAsFQDN": true, "subdomain": "s"}), Ok("p.s.n.svc.cluster.local")),
+            (json!({"setHostnameAsFQDN": true, "subdomain": "s".repeat(60)}), Err("64 characters is the max")),
+            (json!({"setHostnameAsFQDN": true, "subdomain": "s", "hostNetwork": true}), Ok("node")),
+        ] {
             spec["containers"] = json!([]);
             let pod: Pod =
                 skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap();
-            let got = kernel_hostname(&pod, &hostname(&pod, "node"), "cluster.local");
-            match expect {
-                Ok(name) => assert_eq!(got.as_deref(), Ok(name)),
-                Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+            let actual = kernel_hostname(&pod, &hostname(&pod, "node"), "cluster.local");
+
+            match expected {
+                Ok(name) => assert_eq!(actual.as_deref(), Ok(name)),
+                Err(part) => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
             }
-        };
-        check(json!({"subdomain": "s"}), Ok("p"));
-        check(json!({"setHostnameAsFQDN": true}), Ok("p"));
-        check(json!({"setHostnameAsFQDN": true, "subdomain": "s"}), Ok("p.s.n.svc.cluster.local"));
-        check(json!({"setHostnameAsFQDN": true, "subdomain": "s".repeat(60)}), Err("64 characters is the max"));
-        check(json!({"setHostnameAsFQDN": true, "subdomain": "s", "hostNetwork": true}), Ok("node"));
+        }
     }
 
     #[test]
-    fn names() {
-        let check = |pod: skiff_json::Value, expect_name: &str, expect_line: &str| {
+    fn hostname_and_hosts_file_follow_the_pod_spec() {
+        let check = |pod: skiff_json::Value, expected_name: &str, expected_line: &str| {
             let pod: Pod = skiff_json::from_value(pod).unwrap();
             let name = hostname(&pod, "node");
-            assert_eq!(name, expect_name);
+            assert_eq!(name, expected_name);
             let text = hosts(&pod, &name, "cluster.local", &["10.0.0.1".into()], "1.2.3.4 host");
             let host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
             let head = if host {
@@ -301,8 +308,9 @@ mod tests {
                 "# Kubernetes-managed hosts file."
             };
             assert_eq!(text.lines().next(), Some(head));
-            assert!(text.lines().any(|line| line == expect_line), "{text}");
+            assert!(text.lines().any(|line| line == expected_line), "{text}");
         };
+
         check(json!({"metadata": {"name": "p"}, "spec": {"containers": []}}), "p", "10.0.0.1\tp");
         check(
             json!({"spec": {"hostnameOverride": "a.example", "hostname": "h", "subdomain": "s"}}),
@@ -324,6 +332,7 @@ mod tests {
     #[test]
     fn only_a_pod_on_the_hosts_network_gets_a_link_local_resolver() {
         let host = "nameserver fe80::1%eth0\nsearch lan. # home\noptions ndots:1 edns0\noptions ndots:2";
+
         for (host_network, server) in [(Some(true), "fe80::1%eth0"), (None, "10.43.0.10")] {
             let spec = PodSpec { dns_policy: Some("Default".into()), host_network, ..PodSpec::default() };
             let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &ResolvConf::parse(host)).text();

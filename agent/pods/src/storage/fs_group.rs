@@ -78,15 +78,16 @@ mod tests {
 
     #[test]
     fn grants_group_read_and_write() {
-        let check = |gid: u32, mode: u32, expect: Option<u32>| {
-            assert_eq!(required_mode(gid, mode, 7), expect, "{gid} {mode:o}")
-        };
-        check(0, libc::S_IFREG | 0o404, Some(0o664));
-        check(0, libc::S_IFREG | 0o660, Some(0o660));
-        check(7, libc::S_IFREG | 0o660, None);
-        check(7, libc::S_IFDIR | 0o1777, Some(0o3777));
-        check(7, libc::S_IFDIR | 0o2770, None);
-        check(0, libc::S_IFLNK | 0o777, None);
-        check(0, libc::S_IFBLK | 0o600, None);
+        for (gid, mode, expected) in [
+            (0, libc::S_IFREG | 0o404, Some(0o664)),
+            (0, libc::S_IFREG | 0o660, Some(0o660)),
+            (7, libc::S_IFREG | 0o660, None),
+            (7, libc::S_IFDIR | 0o1777, Some(0o3777)),
+            (7, libc::S_IFDIR | 0o2770, None),
+            (0, libc::S_IFLNK | 0o777, None),
+            (0, libc::S_IFBLK | 0o600, None),
+        ] {
+            assert_eq!(required_mode(gid, mode, 7), expected, "{gid} {mode:o}");
+        }
     }
 }

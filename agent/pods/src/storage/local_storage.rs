@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn reports_first_exceeded_limit() {
-        let check = |limits: [&str; 2], size_limit: Value, used: [u64; 3], expect: &str| {
+        let check = |limits: [&str; 2], size_limit: Value, used: [u64; 3], expected: &str| {
             let limits = StorageLimits::of(&pod(limits, size_limit)).unwrap();
             let [volume, a, b] = used.map(|mib| DiskUsage { bytes: mib << 20, inodes: 1 });
             let usage = StorageUsage {
@@ -190,15 +190,19 @@ mod tests {
                 containers: [("a".into(), a), ("b".into(), b)].into(),
                 ..StorageUsage::default()
             };
-            assert_eq!(limits.exceeded_limit(&usage).unwrap_or_default(), expect);
+
+            assert_eq!(limits.exceeded_limit(&usage).unwrap_or_default(), expected);
         };
+
         check(["", ""], json!("1Mi"), [1, 9, 9], "");
         check(["", ""], json!("1Mi"), [2, 9, 9], "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ");
         check(["2Mi", "4Mi"], Value::Null, [4, 1, 1], "");
-        let all = "Pod ephemeral local storage usage exceeds the total limit of containers 6Mi. ";
-        check(["2Mi", "4Mi"], Value::Null, [5, 1, 1], all);
-        let one = "Container a exceeded its local ephemeral storage limit \"2Mi\". ";
-        check(["2Mi", "4Mi"], Value::Null, [0, 3, 1], one);
+
+        let pod_message = "Pod ephemeral local storage usage exceeds the total limit of containers 6Mi. ";
+        check(["2Mi", "4Mi"], Value::Null, [5, 1, 1], pod_message);
+
+        let container_message = "Container a exceeded its local ephemeral storage limit \"2Mi\". ";
+        check(["2Mi", "4Mi"], Value::Null, [0, 3, 1], container_message);
     }
 
     #[test]

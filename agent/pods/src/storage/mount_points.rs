@@ -69,20 +69,24 @@ mod tests {
 
     #[test]
     fn finds_nested_mounts() {
-        let check = |mounts: &[(&str, &str)], expect: &[(&str, &str)]| {
-            let mounts: Vec<_> = mounts.iter().map(|(name, at)| json!({"name": name, "mountPath": at})).collect();
+        let check = |mounts: &[(&str, &str)], expected: &[(&str, &str)]| {
+            let mounts: Vec<_> =
+                mounts.iter().map(|(name, mount_path)| json!({"name": name, "mountPath": mount_path})).collect();
             let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
             let found = by_volume(&skiff_json::from_value(pod).unwrap()).remove("v").unwrap_or_default();
             let found: Vec<_> =
                 found.iter().map(|point| (point.path.to_str().unwrap(), point.volume.as_str())).collect();
-            assert_eq!(found, expect, "{mounts:?}");
+
+            assert_eq!(found, expected, "{mounts:?}");
         };
+
         check(&[("v", "/etc/app")], &[]);
         check(&[("v", "/etc/app"), ("w", "/etc/application")], &[]);
         check(&[("v", "/etc/app"), ("w", "/etc")], &[]);
         check(&[("w", "/etc/app/more"), ("v", "/etc/app/")], &[("more", "w")]);
         check(&[("v", "/a"), ("w", "/a/b/c"), ("x", "/a/b/c/d")], &[("b/c", "w")]);
         check(&[("v", "/a"), ("v", "/a/b")], &[("b", "v")]);
+
         // The runtime mounts these at /etc/nologin and /a/b.
         check(&[("v", "/a"), ("w", "/a/../../../etc/nologin")], &[]);
         check(&[("v", "/a"), ("w", "/x/../a/./b")], &[("b", "w")]);
@@ -93,15 +97,19 @@ mod tests {
         let temp = skiff_test_support::temp_dir("mount-points");
         let dir = temp.path().join("dir");
         let volume = dir.join("volume");
+
         fs::create_dir_all(volume.join("..data/own")).unwrap();
         std::os::unix::fs::symlink("..data/own", volume.join("own")).unwrap();
         std::os::unix::fs::symlink("../..", volume.join("..data/out")).unwrap();
-        let check = |path: &str, what: EntryKind, expect: Option<&str>| {
-            create(&volume, Path::new(path), what).unwrap();
-            assert!(expect.is_none_or(|made| volume.join(made).exists()), "{path}");
+
+        let check = |path: &str, kind: EntryKind, expected: Option<&str>| {
+            create(&volume, Path::new(path), kind).unwrap();
+            assert!(expected.is_none_or(|created| volume.join(created).exists()), "{path}");
         };
+
         check("a/b", EntryKind::Dir, Some("a/b"));
         check("a/file", EntryKind::File, Some("a/file"));
+
         // A repeated call succeeds even with a different type. The mount reports any mismatch.
         check("a/file", EntryKind::Dir, Some("a/file"));
         check("own/b", EntryKind::Dir, None);

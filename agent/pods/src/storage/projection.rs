@@ -221,12 +221,13 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn content() {
+    fn volume_sources_are_rendered_to_files() {
         let mut desired = DesiredState::default();
         let map = json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AA=="}});
         desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(skiff_json::from_value(map).unwrap()));
         let tokens = BTreeMap::from([(("api".to_owned(), 600), "token".to_owned())]);
-        let check = |volume: skiff_json::Value, expect: Result<&[(&str, &str, u32)], &str>| {
+
+        let check = |volume: skiff_json::Value, expected: Result<&[(&str, &str, u32)], &str>| {
             let mut volume = volume;
             volume["name"] = json!("v");
             let pod: Pod = skiff_json::from_value(
@@ -241,9 +242,10 @@ mod tests {
                 node: NodeCapacity::default(),
                 tokens: &tokens,
             };
-            let got =
+            let actual =
                 sources.render(&pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0], &Budget::new("it", 1 << 20));
-            match expect {
+
+            match expected {
                 Ok(files) => {
                     let files: Files<'_> = files
                         .iter()
@@ -251,11 +253,12 @@ mod tests {
                             (*path, File { bytes: text.as_bytes().into(), mode: *mode, owner: None })
                         })
                         .collect();
-                    assert_eq!(got, Ok(files), "{volume}");
+                    assert_eq!(actual, Ok(files), "{volume}");
                 }
-                Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+                Err(part) => assert!(actual.as_ref().is_err_and(|error| error.contains(part)), "{actual:?}"),
             }
         };
+
         check(json!({"configMap": {"name": "cm"}}), Ok(&[("a", "1", 0o644), ("b", "2", 0o644), ("c", "\0", 0o644)]));
         check(
             json!({"configMap": {"name": "cm", "defaultMode": 256, "items": [{"key": "a", "path": "x/y", "mode": 511}, {"key": "b", "path": "z"}]}}),
@@ -278,11 +281,12 @@ mod tests {
 
     #[test]
     fn a_token_has_an_owner_only_if_all_containers_share_one() {
-        let check = |pod: Option<i64>, own: [Option<i64>; 2], expect: Option<u32>| {
+        let check = |pod: Option<i64>, own: [Option<i64>; 2], expected: Option<u32>| {
             let [main, init] = own.map(|user| json!([{"securityContext": {"runAsUser": user}}]));
             let spec = json!({"securityContext": {"runAsUser": pod}, "containers": main, "initContainers": init});
-            assert_eq!(common_user(&skiff_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
+            assert_eq!(common_user(&skiff_json::from_value(json!({"spec": spec})).unwrap()), expected, "{spec}");
         };
+
         check(Some(5), [None, None], Some(5));
         check(None, [Some(6), Some(6)], Some(6));
         check(Some(5), [None, Some(0)], None);

@@ -345,20 +345,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_of_a_log() {
+    async fn range_selects_part_of_a_log() {
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
         let path = dir.join("0.log");
+
         fs::write(
             dir.join("0.log.1"),
             "2026-01-01T00:00:00.000000000Z stdout F one\n2026-01-01T00:00:01.000000000Z stderr F two\n",
         )
         .unwrap();
         fs::write(&path, "2026-01-01T00:00:02.000000000Z stdout P thr\n2026-01-01T00:00:02.500000000Z stdout F ee\n2026-01-01T00:00:03.000000000Z stdout F \n").unwrap();
-        let check = async |range: LogRange, expect: &str| {
-            assert_eq!(text(stream(path.clone(), range.clone(), || false)).await, expect, "{range:?}");
+        let check = async |range: LogRange, expected: &str| {
+            assert_eq!(text(stream(path.clone(), range.clone(), || false)).await, expected, "{range:?}");
         };
         let all = LogRange::default;
+
         check(all(), "one\ntwo\nthree\n\n").await;
         check(LogRange { tail_lines: Some(2), ..all() }, "ee\n\n").await;
         check(LogRange { tail_lines: Some(4), ..all() }, "two\nthree\n\n").await;
@@ -367,44 +369,51 @@ mod tests {
         check(LogRange { limit_bytes: Some(5), ..all() }, "one\nt").await;
         check(LogRange { since_ms: Some(1_767_225_602_000), ..all() }, "three\n\n").await;
         check(LogRange { timestamps: true, tail_lines: Some(1), ..all() }, "2026-01-01T00:00:03.000000000Z \n").await;
+
         let stamped = "2026-01-01T00:00:02.000000000Z three\n2026-01-01T00:00:03.000000000Z \n";
         check(LogRange { timestamps: true, tail_lines: Some(3), ..all() }, stamped).await;
         check(LogRange { follow: true, tail_lines: Some(1), ..all() }, "\n").await;
     }
 
     #[tokio::test]
-    async fn following_through_a_rotation() {
+    async fn follow_survives_a_rotation() {
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
+
         fs::write(&path, line("a")).unwrap();
         let is_live = Arc::new(AtomicBool::new(true));
-        let seen = is_live.clone();
+        let shared_flag = is_live.clone();
         let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, move || {
-            seen.load(Ordering::Relaxed)
+            shared_flag.load(Ordering::Relaxed)
         });
+
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"a\n");
         fs::rename(&path, dir.join("0.log.1")).unwrap();
         fs::write(&path, line("b")).unwrap();
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"b\n");
+
         is_live.store(false, Ordering::Relaxed);
         assert!(receiver.recv().await.is_none());
     }
 
     /// The reader is slower than the writer, so the log rotates several times between reads.
     #[tokio::test]
-    async fn following_through_many_rotations() {
+    async fn follow_survives_many_rotations() {
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
+
         fs::write(&path, line("a")).unwrap();
         let has_exited = Arc::new(AtomicBool::new(false));
-        let seen = has_exited.clone();
-        let is_live = move || !seen.load(Ordering::Relaxed);
+        let shared_flag = has_exited.clone();
+        let is_live = move || !shared_flag.load(Ordering::Relaxed);
         let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, is_live);
+
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"a\n");
+
         // On one thread the reader does not run before the next await.
         for text in ["b", "c", "d"] {
             for number in (1..4).rev() {
@@ -413,6 +422,7 @@ mod tests {
             fs::rename(&path, dir.join("0.log.1")).unwrap();
             fs::write(&path, line(text)).unwrap();
         }
+
         has_exited.store(true, Ordering::Relaxed);
         assert_eq!(text(receiver).await, "b\nc\nd\n");
     }
@@ -422,21 +432,26 @@ mod tests {
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
         let path = dir.join("0.log");
+
         fs::write(&path, vec![b'x'; 2 * ENTRY_BYTES_MAX]).unwrap();
         let mut receiver = stream(path, LogRange::default(), || false);
         assert!(receiver.recv().await.unwrap().is_err());
     }
 
     #[test]
-    fn messages() {
+    fn termination_message_is_bounded_and_falls_back_to_the_log() {
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
-        let (message, log) = (dir.join("m"), dir.join("l"));
+        let message = dir.join("m");
+        let log = dir.join("l");
+
         fs::write(&log, "2026-01-01T00:00:00.000000000Z stdout F boom\n").unwrap();
         assert_eq!(termination_message(&message, None), "");
         assert_eq!(termination_message(&message, Some(&log)), "boom\n");
+
         fs::write(&message, "x".repeat(5000)).unwrap();
         assert_eq!(termination_message(&message, Some(&log)).len(), MESSAGE_BYTES_MAX);
+
         // A container can make the file arbitrarily large; only the tail is read.
         let large = File::create(&message).unwrap();
         large.set_len(1 << 40).unwrap();

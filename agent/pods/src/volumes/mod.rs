@@ -304,10 +304,17 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn memory_and_unknown_kinds() {
-        let check = |volume: skiff_json::Value, expect: Option<bool>| {
+    fn memory_volumes_use_tmpfs_and_unsupported_kinds_fail() {
+        for (volume, expected) in [
+            (json!({"name": "v", "emptyDir": {}}), Some(false)),
+            (json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}), Some(true)),
+            (json!({"name": "v", "emptyDir": {"medium": "HugePages"}}), None),
+            (json!({"name": "v", "secret": {"secretName": "s"}}), Some(true)),
+            (json!({"name": "v", "hostPath": {"path": "/x"}}), Some(false)),
+            (json!({"name": "v", "persistentVolumeClaim": {"claimName": "x"}}), None),
+        ] {
             let volume: Volume = skiff_json::from_value(volume).unwrap();
-            let at = VolumeRoots {
+            let roots = VolumeRoots {
                 own: Path::new("/v"),
                 persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
@@ -315,27 +322,22 @@ mod tests {
                 node: "n1",
                 volumes: &ObjectMap::default(),
             };
-            let found = resolve(&Pod::default(), &volume, at);
-            assert_eq!(found.ok().map(|resolved| resolved.tmpfs.is_some()), expect, "{volume:?}");
-        };
-        check(json!({"name": "v", "emptyDir": {}}), Some(false));
-        check(json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}), Some(true));
-        check(json!({"name": "v", "emptyDir": {"medium": "HugePages"}}), None);
-        check(json!({"name": "v", "secret": {"secretName": "s"}}), Some(true));
-        check(json!({"name": "v", "hostPath": {"path": "/x"}}), Some(false));
-        check(json!({"name": "v", "persistentVolumeClaim": {"claimName": "x"}}), None);
+            let found = resolve(&Pod::default(), &volume, roots);
+
+            assert_eq!(found.ok().map(|resolved| resolved.tmpfs.is_some()), expected, "{volume:?}");
+        }
     }
 
     #[test]
     fn resolves_persistent_volumes() {
         let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap();
-        let check = |volume: skiff_json::Value, spec: skiff_json::Value, expect: Result<(&str, bool), &str>| {
+        let check = |volume: skiff_json::Value, spec: skiff_json::Value, expected: Result<(&str, bool), &str>| {
             let mut volumes = ObjectMap::default();
             let bound = skiff_json::from_value(json!({"metadata": {"name": "pv"}, "spec": spec})).unwrap();
             volumes.insert(("n".into(), "c".into()), Arc::new(bound));
-            let mut wanted = volume.clone();
-            wanted["name"] = json!("v");
-            let at = VolumeRoots {
+            let mut named_volume = volume.clone();
+            named_volume["name"] = json!("v");
+            let roots = VolumeRoots {
                 own: Path::new("/own"),
                 persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
@@ -343,19 +345,22 @@ mod tests {
                 node: "n1",
                 volumes: &volumes,
             };
-            let found = resolve(&pod, &skiff_json::from_value(wanted).unwrap(), at);
-            match expect {
+            let found = resolve(&pod, &skiff_json::from_value(named_volume).unwrap(), roots);
+
+            match expected {
                 Ok((path, read_only)) => {
                     let found = found.unwrap();
                     assert_eq!((found.path.to_str(), found.read_only), (Some(path), read_only), "{volume} {spec}");
                 }
-                Err(part) => assert!(found.as_ref().is_err_and(|why| why.contains(part)), "{found:?}"),
+                Err(part) => assert!(found.as_ref().is_err_and(|error| error.contains(part)), "{found:?}"),
             }
         };
+
         let claim =
             |name: &str, read_only: bool| json!({"persistentVolumeClaim": {"claimName": name, "readOnly": read_only}});
         let local = skiff_types::local_volumes::location_spec("pvc-1", "n1", "n1");
         check(claim("c", false), local.clone(), Ok(("/kept/pvc-1", false)));
+
         let elsewhere = skiff_types::local_volumes::location_spec("pvc-1", "n2", "n2");
         check(claim("c", false), elsewhere, Err("the volume \"pv\" is on node n2"));
         check(claim("c", true), json!({"hostPath": {"path": "/srv"}}), Ok(("/srv", true)));

@@ -161,18 +161,23 @@ mod tests {
     fn moves_old_logs_and_removes_only_its_own() {
         let temp = skiff_test_support::temp_dir("var-log");
         let dir = temp.path().join("dir");
-        let (var_log, own) = (VarLog::Host(dir.join("log")), dir.join("logs/shop_web_uid"));
+        let var_log = VarLog::Host(dir.join("log"));
+        let own = dir.join("logs/shop_web_uid");
+
         var_log.create().unwrap();
         fs::create_dir_all(own.join("main")).unwrap();
         fs::write(own.join("main/0.log"), "old").unwrap();
         let foreign = dir.join("log/containers/other.log");
         symlink("/var/log/pods/shop_web_other/main/0.log", &foreign).unwrap();
+
         for _ in 0..2 {
             var_log.place(&own).unwrap();
             var_log.link(&own, "main", 0, "abc").unwrap();
         }
+
         assert!(own.is_symlink() && !dir.join("log/pods/shop_web_uid").is_symlink());
         assert_eq!(fs::read_to_string(dir.join("log/containers/web_shop_main-abc.log")).unwrap(), "old");
+
         var_log.remove(&own, |dir| skiff_tree::remove_dir_all(dir)).unwrap();
         let count = |name: &str| fs::read_dir(dir.join(name)).unwrap().count();
         assert_eq!((count("logs"), count("log/pods"), count("log/containers"), foreign.is_symlink()), (0, 0, 1, true));
@@ -181,14 +186,15 @@ mod tests {
     #[test]
     fn a_private_directory_replaces_only_the_kubelets_paths() {
         let var_log = VarLog::Private { dir: "/own".into(), pods: "/logs".into() };
-        for (path, expect) in [
+
+        for (path, expected) in [
             ("/var/log/", Some("/own")),
             ("/var/log/pods", Some("/logs")),
             ("/var/log/containers", Some("/own/containers")),
             ("/var/log/podsx", None),
             ("/var", None),
         ] {
-            assert_eq!(var_log.to_host_path(path), expect.map(PathBuf::from), "{path}");
+            assert_eq!(var_log.to_host_path(path), expected.map(PathBuf::from), "{path}");
         }
     }
 }

@@ -164,13 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn interpolates() {
-        let check = |text, expect| assert_eq!(variables().interpolate(text).unwrap(), expect, "{text}");
+    fn interpolates_defaults_alternatives_and_escapes() {
+        let check = |text, expected| assert_eq!(variables().interpolate(text).unwrap(), expected, "{text}");
         check("$A-${A}x $$A $$$A", "a-ax $A $a");
         check("${E:-d} ${E-d} ${U-d} ${A:-d}", "d  d a");
         check("${A:+x} ${E:+x} ${E+x} ${U+x}", "x  x ");
         check("${U:-${V:-$A}} ${U:-{\"k\":1}} ${A:-${U:?unused}}", "a {\"k\":1} a");
         check("5$ $1 $(date) ä$", "5$ $1 $(date) ä$");
+
         for bad in ["${A", "${}", "${A/a/b}", "${A:}", "${E:?}", "${U?x}", &"${U:-".repeat(99)] {
             assert!(variables().interpolate(bad).is_err(), "{bad}");
         }
@@ -178,14 +179,16 @@ mod tests {
 
     #[test]
     fn parses_env_files() {
-        let check = |text, expect: &[&str]| {
+        let check = |text, expected: &[&str]| {
             let found = variables().parse(text, false).unwrap();
-            assert_eq!(found.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>(), expect, "{text}");
+            assert_eq!(found.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>(), expected, "{text}");
         };
+
         check("# c\r\n\r\nexport X = 1 # c\r\nY=a#b  \r\nZ=\r\nA\r\nU\r\n", &["X=1", "Y=a#b", "Z=", "A=a"]);
         check("X='$A\\n' # c\nY=\"$A\\n\\$A\\\"\"\nZ=$X", &["X=$A\\n", "Y=a\n$A\"", "Z=$A\\n"]);
         check("X=\"1\r\n2\"\r\nURL=http://h:1/?a=b\nY: 2", &["X=1\n2", "URL=http://h:1/?a=b", "Y=2"]);
         assert_eq!(variables().parse("X=\"$A\"", true).unwrap()[0].1, "\"$A\"");
+
         let error = |text| format!("{:#}", variables().parse(text, false).unwrap_err());
         assert_eq!(error("X=1\nmy secret\n"), "line 2 is not NAME=VALUE");
         assert_eq!(error("\nX=\"secret\n"), "line 2: the quote is not closed");

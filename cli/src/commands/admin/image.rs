@@ -162,10 +162,11 @@ mod tests {
 
     #[test]
     fn formats_pull_progress() {
-        let check = |layers, bytes, bytes_total, expect: Option<&str>| {
+        let check = |layers, bytes, bytes_total, expected: Option<&str>| {
             let progress = PullProgress { layers, layers_total: 2, bytes, bytes_total, ..PullProgress::default() };
-            assert_eq!(share(progress).as_deref(), expect);
+            assert_eq!(share(progress).as_deref(), expected);
         };
+
         check(0, 0, 0, None);
         check(0, 9, 200, Some("0%, 0 of 2 layers"));
         check(1, 119, 200, Some("50%, 1 of 2 layers"));
@@ -181,10 +182,11 @@ mod tests {
             created: "2026-11-25T10:00:00.123Z".into(),
             ..Default::default()
         };
+
         let images = [image("docker.io/library/web:1", 512), image("skiff.local/demo:latest", 12_345_678)];
-        let expect = "NAME                      IMAGE ID       CREATED               SIZE\n\
+        let expected = "NAME                      IMAGE ID       CREATED               SIZE\n\
                       docker.io/library/web:1   0123456789ab   2026-11-25 10:00:00   512 B\n\
                       skiff.local/demo:latest   0123456789ab   2026-11-25 10:00:00   12.3 MB\n";
-        assert_eq!(table(&images), expect);
+        assert_eq!(table(&images), expected);
     }
 }

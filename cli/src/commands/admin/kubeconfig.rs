@@ -226,6 +226,7 @@ mod tests {
         for (text, seconds) in [("10m", 600), ("8h", 28_800), ("2w", 1_209_600), ("365d", 31_536_000)] {
             assert_eq!(lifetime(text).unwrap().as_secs(), seconds);
         }
+
         for bad in ["", "0", "9m", "366d", "-1h", "1mo", "soon"] {
             assert!(lifetime(bad).is_err(), "{bad}");
         }

@@ -155,7 +155,7 @@ mod tests {
     /// Checks the planned moves for 4-core nodes with 1-core pods.
     #[test]
     fn pods_go_from_full_nodes_to_empty_ones() {
-        let check = |pods: &[(&str, &str)], margin: i64, expect: &[&str]| {
+        let check = |pods: &[(&str, &str)], margin: i64, expected: &[&str]| {
             let mut objects: Vec<(Resource, Value)> = ["a", "b", "c"]
                 .map(|name| {
                     let amounts = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
@@ -173,13 +173,15 @@ mod tests {
                 objects.push((Resource::new("", "v1", "pods"), pod));
             }
             let moves = plan(&mut WhatIf::of(objects).unwrap(), margin, 10).unwrap();
-            let said: Vec<_> = moves.iter().map(|m| format!("{} {} {}", m.pod.name, m.from, m.to)).collect();
-            assert_eq!(said, expect, "{pods:?}");
+            let actual: Vec<_> = moves.iter().map(|m| format!("{} {} {}", m.pod.name, m.from, m.to)).collect();
+
+            assert_eq!(actual, expected, "{pods:?}");
         };
-        let set = "ReplicaSet";
-        check(&[("a", set), ("b", set), ("c", set)], 200, &[]);
-        check(&[("a", set), ("a", set), ("a", set), ("a", set)], 200, &["p0 a b", "p1 a c"]);
-        check(&[("a", set), ("a", set), ("a", set), ("a", set)], 600, &["p0 a b"]);
+
+        let replica_set = "ReplicaSet";
+        check(&[("a", replica_set), ("b", replica_set), ("c", replica_set)], 200, &[]);
+        check(&[("a", replica_set), ("a", replica_set), ("a", replica_set), ("a", replica_set)], 200, &["p0 a b", "p1 a c"]);
+        check(&[("a", replica_set), ("a", replica_set), ("a", replica_set), ("a", replica_set)], 600, &["p0 a b"]);
         check(&[("a", "DaemonSet"), ("a", "DaemonSet"), ("a", "DaemonSet")], 200, &[]);
     }
 }

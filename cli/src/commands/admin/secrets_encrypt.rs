@@ -164,12 +164,13 @@ mod tests {
                 {"name": "server-2", "keys": []},
             ],
         }));
-        let expect = "key: 0011223344556677 (not everywhere yet)\n\
+        let expected = "key: 0011223344556677 (not everywhere yet)\n\
                       SERVER    SEALS WITH        KEYS\n\
                       s1        0011223344556677  0011223344556677\n\
                       server-2  -                 \n\
                       objects sealed with 0011223344556677: 3\n\
                       objects in the clear: 1\n";
-        assert_eq!(format_report(&report.unwrap()), expect);
+
+        assert_eq!(format_report(&report.unwrap()), expected);
     }
 }

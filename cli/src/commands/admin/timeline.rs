@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn prints_each_step_relative_to_the_start() {
-        let expect = r"Failover of node/a at 1970-01-01 00:00:01.000 UTC
+        let expected = r"Failover of node/a at 1970-01-01 00:00:01.000 UTC
   replacements ready after 1612 ms; the node returned after 1h
     STEP                        FROM          TO     LONGEST  PODS
     Detection                   0 ms     1050 ms     1050 ms
@@ -254,38 +254,41 @@ mod tests {
   odd\u{1b}[2j/db in d: 2 on the node, 0 replaced
   Ingress: 90 requests in 1000 ms, 3 failed
 ";
-        assert_eq!(details(&failover(), &TimeZone::UTC), expect);
+
+        assert_eq!(details(&failover(), &TimeZone::UTC), expected);
     }
 
     #[test]
     fn a_result_names_what_did_not_work() {
         let created = json!([{"step": "creation", "fromMs": 0, "toMs": 1, "longestMs": 1, "count": 1}]);
-        for (r#type, outcome, failure, expect) in [
+
+        for (r#type, outcome, failure, expected) in [
             ("rollout", "superseded", Some("x"), "failed, and replaced after 5 ms: x"),
             ("rollout", "superseded", None, "superseded after 5 ms; 1 new pod never became ready"),
             ("failover", "returned", Some("x"), "not replaced: x; the node returned after 5 ms"),
         ] {
             let workloads = json!([{"failure": failure, "phases": created}]);
             let incident = json!({"type": r#type, "outcome": outcome, "endMs": 5, "workloads": workloads});
-            assert_eq!(result(&skiff_json::from_value(incident).unwrap()), expect);
+            assert_eq!(result(&skiff_json::from_value(incident).unwrap()), expected);
         }
     }
 
     #[test]
     fn selects_by_kind_and_name() {
-        let check = |kind: &str, name: &str, workloads: Option<usize>| {
+        for (kind, name, workloads) in [
+            ("no", "a", Some(2)),
+            ("Nodes", "a", Some(2)),
+            ("deployments.apps", "web", Some(1)),
+            ("pod", "web-x", Some(1)),
+            ("node", "web", None),
+            ("sts", "web", None),
+        ] {
             let mut incident = failover();
             assert_eq!(
                 narrow(&mut incident, kind, name).then_some(incident.workloads.len()),
                 workloads,
                 "{kind}/{name}"
             );
-        };
-        check("no", "a", Some(2));
-        check("Nodes", "a", Some(2));
-        check("deployments.apps", "web", Some(1));
-        check("pod", "web-x", Some(1));
-        check("node", "web", None);
-        check("sts", "web", None);
+        }
     }
 }

@@ -163,13 +163,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lifetimes() {
-        let check = |text: &str, expect: Option<Option<i64>>| {
-            assert_eq!(lifetime(text).ok().map(|l| l.map(|l| l.as_secs())), expect, "{text}");
+    fn lifetime_is_a_positive_duration_or_zero_for_no_expiry() {
+        let check = |text: &str, expected: Option<Option<i64>>| {
+            assert_eq!(lifetime(text).ok().map(|l| l.map(|l| l.as_secs())), expected, "{text}");
         };
+
         check("0", Some(None));
         check("30m", Some(Some(1800)));
         check("24h", Some(Some(86400)));
+
         for bad in ["", "-1h", "0s", "soon"] {
             check(bad, None);
         }

@@ -119,16 +119,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
-        let good = ["7", "7b", "1.5g", "512M", "2GiB", "1 kb"].map(|text| bytes(text).unwrap());
-        assert_eq!(good, [7, 7, 3 << 29, 512 << 20, 2 << 30, 1024]);
+    fn sizes_accept_docker_units() {
+        let parsed = ["7", "7b", "1.5g", "512M", "2GiB", "1 kb"].map(|text| bytes(text).unwrap());
+        assert_eq!(parsed, [7, 7, 3 << 29, 512 << 20, 2 << 30, 1024]);
+
         for bad in ["", "m", "5x", "-1", "1.2.3", "99999999p"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn extra_hosts() {
+    fn extra_hosts_become_hosts_file_lines() {
         assert_eq!(hosts_line("db:192.0.2.1").unwrap(), "192.0.2.1\tdb\n");
         assert_eq!(["db:::1", "db=[::1]"].map(|text| hosts_line(text).unwrap()), ["::1\tdb\n"; 2]);
         assert!(["db", "db:x", ":192.0.2.1", "a\nb:192.0.2.1"].iter().all(|text| hosts_line(text).is_err()));

@@ -92,13 +92,14 @@ mod tests {
 
     #[test]
     fn a_destination_is_never_mistaken_for_a_file_name() {
-        let check = |text: &str, expect: Option<Output>| assert_eq!(Output::file(text).ok(), expect, "{text}");
+        let check = |text: &str, expected: Option<Output>| assert_eq!(Output::file(text).ok(), expected, "{text}");
         check("a,b=c.tar", Some(Output::Archive("a,b=c.tar".into())));
         check("type=docker,dest=a.tar", Some(Output::Archive("a.tar".into())));
         check("dest=out,type=local", Some(Output::Directory("out".into())));
         check("out/", Some(Output::Directory("out/".into())));
         check("type=docker", Some(Output::Store));
         check("type=image,push=true", Some(Output::Registry));
+
         for bad in ["-", "type=tar,dest=a.tar", "type=local", "type=image,name=x"] {
             check(bad, None);
         }

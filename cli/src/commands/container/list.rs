@@ -63,12 +63,16 @@ mod tests {
 
     #[test]
     fn formats_list_columns() {
-        let check = |ms: u64, expect: &str| assert_eq!(coarse_duration(ms), expect);
-        check(0, "0 seconds");
-        check(1_000, "1 second");
-        check(119_000, "1 minute");
-        check(7_200_000, "2 hours");
-        check(200_000_000, "2 days");
+        for (ms, expected) in [
+            (0, "0 seconds"),
+            (1_000, "1 second"),
+            (119_000, "1 minute"),
+            (7_200_000, "2 hours"),
+            (200_000_000, "2 days"),
+        ] {
+            assert_eq!(coarse_duration(ms), expected);
+        }
+
         assert_eq!(command(&["sh".into(), "-c".into(), "sleep 1000; echo x".into()]), "\"sh -c sleep 1000; e…\"");
         let mut state = ContainerState {
             id: "c".into(),
@@ -82,6 +86,7 @@ mod tests {
             finished_ms: 0,
         };
         assert_eq!(status(Some(&state), 4_000), "Up 3 seconds");
+
         (state.phase, state.exit_code, state.finished_ms) = (Phase::Exited, 3, 61_000);
         assert_eq!(status(Some(&state), 121_000), "Exited (3) 1 minute ago");
         assert_eq!(status(None, 0), "Dead");

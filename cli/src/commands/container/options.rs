@@ -315,24 +315,29 @@ mod tests {
 
     #[test]
     fn resolves_entrypoint_and_command() {
-        let check = |line: &str, expect: &str| assert_eq!(container(line).unwrap().args.join(" "), expect, "{line}");
-        check("web", "/entry serve");
-        check("web -x --rm", "/entry -x --rm");
-        check("web -v --help", "/entry -v --help");
-        check("web -- -e", "/entry -e");
-        check("--entrypoint sh web", "sh");
-        check("--entrypoint= web own", "own");
-        check("--entrypoint sh web -c ls", "sh -c ls");
+        for (line, expected) in [
+            ("web", "/entry serve"),
+            ("web -x --rm", "/entry -x --rm"),
+            ("web -v --help", "/entry -v --help"),
+            ("web -- -e", "/entry -e"),
+            ("--entrypoint sh web", "sh"),
+            ("--entrypoint= web own", "own"),
+            ("--entrypoint sh web -c ls", "sh -c ls"),
+        ] {
+            assert_eq!(container(line).unwrap().args.join(" "), expected, "{line}");
+        }
     }
 
     #[test]
     fn reads_env_files_as_editors_save_them() {
         let dir = skiff_test_support::temp_dir("env");
         let path = dir.path().join("env");
+
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();
             lines_of(&path).map_err(|error| error.to_string())
         };
+
         assert_eq!(read("\u{feff}A=1 \r\n  # x\r\n\r\nB=\"2\"").unwrap(), ["A=1 ", "B=\"2\""]);
         assert_eq!(read("\tA= x\t\nB= \nC \n").unwrap(), ["A= x\t", "B= ", "C"]);
         assert_eq!(read("my name=1").unwrap(), ["my name=1"]);
@@ -350,6 +355,7 @@ mod tests {
     fn applies_run_flags() {
         let spec = container("-e A=1 -e B=a=b -m 1g -m 0.5g --rm=true --cpus 1.5 -u 33 -it web").unwrap();
         let env: Vec<_> = spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+
         assert_eq!(env, ["PATH=/bin", "A=1", "B=a=b"]);
         assert_eq!((spec.resources.memory_bytes, spec.resources.cpu_quota_us), (512 << 20, 150_000));
         assert_eq!(
@@ -357,6 +363,7 @@ mod tests {
             ("33", libc::SIGQUIT, true, true)
         );
         assert_eq!(container("web").unwrap().security.user, "web");
+
         for bad in [
             "-w relative web",
             "-v /a:b web",

@@ -171,20 +171,22 @@ mod tests {
 
     #[test]
     fn parses_published_ports() {
-        let check = |text: &str, expect: Option<&str>| {
-            let got = parse(text).ok();
-            let shown = got.as_ref().map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
-            assert_eq!(shown.as_deref(), expect, "{text}");
-            for published in got.into_iter().flatten() {
+        let check = |text: &str, expected: Option<&str>| {
+            let parsed = parse(text).ok();
+            let formatted = parsed.as_ref().map(|ports| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+            assert_eq!(formatted.as_deref(), expected, "{text}");
+            for published in parsed.into_iter().flatten() {
                 assert_eq!(published.to_string().parse::<PublishedPort>().ok(), Some(published));
             }
         };
+
         check("8080:80", Some("0.0.0.0:8080->80/tcp"));
         check("127.0.0.1:8080:80/tcp", Some("127.0.0.1:8080->80/tcp"));
         check("[::1]:8080:80", Some("[::1]:8080->80/tcp"));
         check("80", Some("0.0.0.0:0->80/tcp"));
         check("127.0.0.1::80", Some("127.0.0.1:0->80/tcp"));
         check("1-2:3-4", Some("0.0.0.0:1->3/tcp 0.0.0.0:2->4/tcp"));
+
         for bad in ["1-2:3-5", "", "2-1:2-1", "80:0", "x:80", "99999:80", "80:80/udp", "a:80:80"] {
             check(bad, None);
         }

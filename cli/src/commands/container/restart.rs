@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies() {
+    fn restart_policy_depends_on_exit_code_and_count() {
         let applies = |text: &str, code, restarts| text.parse::<Policy>().unwrap().applies(code, restarts);
         assert!(applies("unless-stopped", 0, 9) && applies("on-failure", 1, 9) && applies("on-failure:2", 1, 1));
         assert!(!applies("no", 1, 0) && !applies("on-failure", 0, 0) && !applies("on-failure:2", 1, 2));

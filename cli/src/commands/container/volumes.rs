@@ -181,21 +181,22 @@ mod tests {
 
     #[test]
     fn parses_the_three_flags_and_mounts_parents_first() {
-        let all = vec![
+        let requested = vec![
             Volume::of_volume_flag("/data:/a/b/:ro,z").unwrap(),
             Volume::of_volume_flag("/cache").unwrap(),
             Volume::of_mount_flag("src=kept,dst=/a,readonly=false").unwrap(),
             Volume::of_tmpfs_flag("/run:exec,size=1m,mode=755").unwrap(),
         ];
-        let volumes = Volumes::new(all, Path::new("/named"), Path::new("/own")).unwrap();
-        let shown = |mount: Mount| format!("{} {} {}", mount.source.display(), mount.target, mount.read_only);
-        let expect = [
+        let volumes = Volumes::new(requested, Path::new("/named"), Path::new("/own")).unwrap();
+        let describe = |mount: Mount| format!("{} {} {}", mount.source.display(), mount.target, mount.read_only);
+        let expected = [
             "/named/kept /a false",
             "/data /a/b true",
             "/own/own-volume-2 /cache false",
             "/own/own-volume-3 /run false",
         ];
-        assert_eq!(volumes.mounts().into_iter().map(shown).collect::<Vec<_>>(), expect);
+
+        assert_eq!(volumes.mounts().into_iter().map(describe).collect::<Vec<_>>(), expected);
         let tmpfs = Tmpfs { path: "/own/own-volume-3".into(), size_bytes: 1 << 20, mode: 0o755, page_bytes: 0 };
         assert_eq!(volumes.tmpfs(), [tmpfs]);
     }
@@ -205,12 +206,14 @@ mod tests {
         for bad in ["data", "/a:b", "a:/b:x", ":/b", "a:/", "~/a:/b", "a:/b:ro:z"] {
             assert!(Volume::of_volume_flag(bad).is_err(), "{bad}");
         }
+
         for bad in
             ["type=bind,src=/none/a,dst=/b", "src=../a,dst=/b", "src=a", "src=a,dst=/b,ro=maybe", "type=x,dst=/b"]
         {
             assert!(Volume::of_mount_flag(bad).is_err(), "{bad}");
         }
-        let twice = ["a:/b", "c:/b/"].map(|text| Volume::of_volume_flag(text).unwrap());
-        assert!(Volumes::new(twice.into(), Path::new("/"), Path::new("/")).is_err());
+
+        let duplicates = ["a:/b", "c:/b/"].map(|text| Volume::of_volume_flag(text).unwrap());
+        assert!(Volumes::new(duplicates.into(), Path::new("/"), Path::new("/")).is_err());
     }
 }

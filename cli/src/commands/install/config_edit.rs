@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn other_lines_and_comments_stay() {
-        for (file, given, expect) in [
+        for (file, given, expected) in [
             ("# mine\nname: a", json!({"mtu": "1400"}), "# mine\nname: a\nmtu: 1400\n"),
             ("name: a\r\n# why\r\nmtu: 1\r\n", json!({"name": "b"}), "name: b\r\n# why\r\nmtu: 1\r\n"),
             ("mtu: 1 # VPN\n", json!({"mtu": "2"}), "# mtu: 1 # VPN\nmtu: 2\n"),
@@ -97,7 +97,7 @@ mod tests {
             ("{\"name\": \"a\"} # c", json!({"on2": true}), "# {\"name\": \"a\"} # c\nname: a\non2: true\n"),
             ("\u{feff}san: a\nmtu: 1", json!({"san": ["a"], "mtu": "1"}), "\u{feff}san: a\nmtu: 1"),
         ] {
-            assert_eq!(merged(file, given), expect, "{file:?}");
+            assert_eq!(merged(file, given), expected, "{file:?}");
         }
     }
 

@@ -120,6 +120,7 @@ mod tests {
     fn tells_a_bind_onto_itself_from_other_mounts() {
         let table = b"1 0 8:1 /sub /var rw\n2 1 8:1 /sub/a\\040b\\134 /var/a\\040b\\134 rw\n3 1 8:1 /x /var/c rw\n4 1 8:2 /sub/d /var/d rw\n";
         let mounts = parse(table);
+
         assert_eq!(mounts[1].point, Path::new("/var/a b\\"));
         assert_eq!(
             mounts.iter().map(|mount| mount.is_self_bind(&mounts)).collect::<Vec<_>>(),

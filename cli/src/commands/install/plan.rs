@@ -303,10 +303,11 @@ mod tests {
         let flags = "--data-dir d --no-agent --registry-ca r:5000=ca.crt --tls-san a --tls-san b --audit-log-path -";
         let matches = Role::Server.parse_partial(&flags.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
         let here = std::env::current_dir().unwrap().display().to_string();
-        let expect = skiff_json::json!({
+        let expected = skiff_json::json!({
             "data-dir": format!("{here}/d"), "no-agent": true, "registry-ca": [format!("r:5000={here}/ca.crt")],
             "tls-san": ["a", "b"], "audit-log-path": "-",
         });
-        assert_eq!(skiff_json::Value::Object(given_keys(Role::Server, &matches).unwrap()), expect);
+
+        assert_eq!(skiff_json::Value::Object(given_keys(Role::Server, &matches).unwrap()), expected);
     }
 }

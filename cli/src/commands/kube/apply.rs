@@ -419,6 +419,7 @@ mod tests {
     fn an_exported_version_guards_only_the_object_that_it_came_from() {
         let exported = json!({"metadata": {"name": "a", "uid": "1", "resourceVersion": "7", "managedFields": []}});
         let sent = |live: Option<Value>| without_server_fields(exported.clone(), live.as_ref())["metadata"].clone();
+
         assert_eq!(sent(None), json!({"name": "a"}));
         assert_eq!(sent(Some(json!({"metadata": {"uid": "2"}}))), json!({"name": "a"}));
         assert_eq!(sent(Some(exported.clone())), json!({"name": "a", "uid": "1", "resourceVersion": "7"}));
@@ -431,21 +432,23 @@ mod tests {
         let metadata =
             json!({"resourceVersion": "1", "annotations": {"own": "1", "revision": "1"}, "managedFields": owners});
         let before = json!({"metadata": metadata, "spec": {}, "status": {}});
-        let check = |changed: &str, expect: bool| {
+
+        for (changed, expected) in [
+            ("/status", false),
+            ("/metadata/resourceVersion", false),
+            ("/metadata/annotations/revision", false),
+            ("/metadata/managedFields/1/fieldsV1", false),
+            ("/spec", true),
+            ("/metadata/annotations/own", true),
+            ("/metadata/managedFields/0/fieldsV1", true),
+        ] {
             let mut after = before.clone();
             *after.pointer_mut(changed).unwrap() = "2".into();
             assert_eq!(
                 applied_parts(&before, &document, "skiff") != applied_parts(&after, &document, "skiff"),
-                expect,
+                expected,
                 "{changed}"
             );
-        };
-        check("/status", false);
-        check("/metadata/resourceVersion", false);
-        check("/metadata/annotations/revision", false);
-        check("/metadata/managedFields/1/fieldsV1", false);
-        check("/spec", true);
-        check("/metadata/annotations/own", true);
-        check("/metadata/managedFields/0/fieldsV1", true);
+        }
     }
 }

@@ -184,10 +184,11 @@ mod tests {
 
     #[test]
     fn propagates_exit_code() {
-        let check = |status: Value, expect: Result<ExitCode, &str>| {
+        let check = |status: Value, expected: Result<ExitCode, &str>| {
             let found = exit_code(&status).map_err(|e| e.to_string());
-            assert_eq!(format!("{found:?}"), format!("{expect:?}"));
+            assert_eq!(format!("{found:?}"), format!("{expected:?}"));
         };
+
         check(json!({"status": "Success"}), Ok(ExitCode::SUCCESS));
         let causes = json!({"causes": [{"reason": "ExitCode", "message": "7"}]});
         check(json!({"status": "Failure", "reason": "NonZeroExitCode", "details": causes}), Ok(ExitCode::from(7)));

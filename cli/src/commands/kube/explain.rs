@@ -108,14 +108,16 @@ mod tests {
         let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
         let pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "p"},
             "spec": {"schedulerName": "default-scheduler", "containers": [container]}});
-        let of = |plural: &str, object: Value| (Resource::new("", "v1", plural), object);
+        let typed = |plural: &str, object: Value| (Resource::new("", "v1", plural), object);
         let mut objects: Vec<_> =
-            [("a", "2"), ("b", "8"), ("small", "500m")].map(|(name, cpu)| of("nodes", node(name, cpu))).into();
-        objects.push(of("pods", pod));
-        let (mut cluster, key) = (WhatIf::of(objects).unwrap(), Key::new("d", "p"));
+            [("a", "2"), ("b", "8"), ("small", "500m")].map(|(name, cpu)| typed("nodes", node(name, cpu))).into();
+
+        objects.push(typed("pods", pod));
+        let mut cluster = WhatIf::of(objects).unwrap();
+        let key = Key::new("d", "p");
         cluster.unplace(&key).unwrap();
         let text = text(&key, Some("a"), &cluster.outlooks(&key).unwrap());
-        let expect = "Pod d/p is on a. If it were placed now:\n\n\
+        let expected = "Pod d/p is on a. If it were placed now:\n\n\
             The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n\
             NODE   WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS  IMAGES\n\
             b      0       0       0         0         0        12.5 %  0     0\n\
@@ -123,7 +125,8 @@ mod tests {
             \n\
             NODE   WHY NOT\n\
             small  Insufficient cpu\n";
-        assert_eq!(text, expect);
+
+        assert_eq!(text, expected);
         assert!(cluster.outlooks(&Key::new("d", "other")).is_none());
     }
 }

@@ -196,12 +196,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
-        let check = |text: &str, expect: Option<u64>| assert_eq!(seconds(text).ok(), expect, "{text}");
+    fn durations_are_parsed_to_seconds() {
+        let check = |text: &str, expected: Option<u64>| assert_eq!(seconds(text).ok(), expected, "{text}");
         check("30s", Some(30));
         check("5m", Some(300));
         check("2h", Some(7200));
         check("7", Some(7));
+
         for bad in ["", "x", "-1s", "0", "99999999999999999999h"] {
             check(bad, None);
         }

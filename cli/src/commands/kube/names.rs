@@ -97,17 +97,19 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn words() {
+    fn arguments_resolve_to_resources_and_names() {
         let discovery = sample();
-        let check = |words: &[&str], expect: Result<&[&str], &str>| {
-            let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            let found = resolve(&discovery, &words);
+        let check = |arguments: &[&str], expected: Result<&[&str], &str>| {
+            let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+            let found = resolve(&discovery, &arguments);
             let found = found.map_err(|e| e.to_string()).map(|list| {
                 list.iter().map(|(r, n)| format!("{} {}", r.plural, n.as_deref().unwrap_or("*"))).collect::<Vec<_>>()
             });
-            let expect = expect.map(|e| e.iter().map(ToString::to_string).collect()).map_err(String::from);
-            assert_eq!(found, expect);
+            let expected = expected.map(|e| e.iter().map(ToString::to_string).collect()).map_err(String::from);
+
+            assert_eq!(found, expected);
         };
+
         check(&["po"], Ok(&["pods *"]));
         check(&["po,no"], Ok(&["pods *", "nodes *"]));
         check(&["pod", "a", "b"], Ok(&["pods a", "pods b"]));
@@ -118,10 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn selectors() {
-        let check = |object: Value, expect: Option<&str>| assert_eq!(selector_of(&object).as_deref(), expect);
+    fn selector_is_read_from_workloads_and_services() {
+        let check = |object: Value, expected: Option<&str>| assert_eq!(selector_of(&object).as_deref(), expected);
         check(json!({"spec": {"selector": {"matchLabels": {"a": "b", "c": "d"}}}}), Some("a=b,c=d"));
         check(json!({"spec": {"selector": {"app": "web"}}}), Some("app=web"));
+
         let expressions =
             json!([{"key": "a", "operator": "In", "values": ["b", "c"]}, {"key": "d", "operator": "Exists"}]);
         check(json!({"spec": {"selector": {"matchExpressions": expressions}}}), Some("a in (b,c),d"));

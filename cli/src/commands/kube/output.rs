@@ -148,16 +148,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables() {
+    fn table_columns_follow_the_options() {
         let table = json!({"columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "IP", "priority": 1}, {"name": "Age", "priority": 0}],
             "rows": [{"cells": ["web", "10.42.0.3", "5s"], "object": {"metadata": {"namespace": "shop", "labels": {"a": "b"}}}}]});
-        let check = |options: TableOptions, expect: &str| assert_eq!(TablePrinter::new(options).text(&table), expect);
+        let check = |options: TableOptions, expected: &str| assert_eq!(TablePrinter::new(options).text(&table), expected);
+
         check(TableOptions::default(), "NAME   AGE\nweb    5s\n");
         check(
             TableOptions { wide: true, namespaces: true, labels: true, ..Default::default() },
             "NAMESPACE   NAME   IP          AGE   LABELS\nshop        web    10.42.0.3   5s    a=b\n",
         );
         check(TableOptions { no_headers: true, prefix: "pod/".into(), ..Default::default() }, "pod/web   5s\n");
+
         let mut watched = TablePrinter::new(TableOptions::default());
         watched.text(&table);
         let event = json!({"columnDefinitions": null, "rows": [{"cells": ["w", null, "9s"]}]});
@@ -165,11 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn formats() {
+    fn only_known_output_formats_parse() {
         let check = |text: &str, ok: bool| assert_eq!(text.parse::<OutputFormat>().is_ok(), ok, "{text}");
         for good in ["wide", "yaml", "json", "name", "jsonpath={.a}"] {
             check(good, true);
         }
+
         for bad in ["wild", "jsonpath={", "jsonpath"] {
             check(bad, false);
         }

@@ -250,17 +250,20 @@ mod tests {
         let pod = json!({"spec": {"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]}});
         let service = json!({"spec": {"ports": [{"name": "web", "port": 80, "targetPort": "http"},
             {"port": 443, "targetPort": 8443}, {"port": 53, "protocol": "UDP"}]}});
-        let check = |text: &str, service: Option<&Value>, expect: Option<(u16, u16)>| {
-            assert_eq!(ports(text, service, &pod).ok(), expect, "{text}");
+        let check = |text: &str, service: Option<&Value>, expected: Option<(u16, u16)>| {
+            assert_eq!(ports(text, service, &pod).ok(), expected, "{text}");
         };
+
         check("5000", None, Some((5000, 5000)));
         check(":http", None, Some((0, 8080)));
         check("1:2", None, Some((1, 2)));
         check("web", Some(&service), Some((80, 8080)));
         check("9000:443", Some(&service), Some((9000, 8443)));
+
         for bad in ["53", "8080", "x"] {
             check(bad, Some(&service), None);
         }
+
         for bad in ["", "0", "70000", "x:80", "1:2:3", "80:"] {
             check(bad, None, None);
         }

@@ -212,13 +212,13 @@ mod tests {
 
     #[test]
     fn environment_files_become_flags() {
-        for (text, expect) in [
+        for (text, expected) in [
             ("", ""),
             ("# SERVER=a\nSERVER=b\r\nSKIFF_TOKEN='K1'\n", "--server=b|--token=K1"),
             ("OPTIONS=--mtu 1\nOPTIONS=\"--data-dir '/a b' \\\n  --mtu=2\"", "--data-dir|/a b|--mtu=2"),
             ("SERVER=\nOPTIONS=--eviction-hard ''", "--eviction-hard|"),
         ] {
-            assert_eq!(env_flags(text, Role::Agent).join("|"), expect, "{text:?}");
+            assert_eq!(env_flags(text, Role::Agent).join("|"), expected, "{text:?}");
         }
     }
 }

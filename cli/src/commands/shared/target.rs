@@ -137,20 +137,21 @@ mod tests {
 
     #[test]
     fn leading_connection_flags_move_behind_the_arguments() {
-        let check = |line: &str, expect: &str| {
+        for (line, expected) in [
+            ("skiff --context a -n=b get pods", "skiff get pods --context a -n=b"),
+            ("skiff -n b exec web -- ls -n", "skiff exec web -n b -- ls -n"),
+            ("skiff get -n b pods", "skiff get -n b pods"),
+            ("skiff --context a run web ls", "skiff run --context a web ls"),
+            ("skiff -n", "skiff -n"),
+        ] {
             let moved = move_leading_flags(line.split(' ').map(OsString::from).collect());
-            assert_eq!(moved.join(" ".as_ref()), expect);
-        };
-        check("skiff --context a -n=b get pods", "skiff get pods --context a -n=b");
-        check("skiff -n b exec web -- ls -n", "skiff exec web -n b -- ls -n");
-        check("skiff get -n b pods", "skiff get -n b pods");
-        check("skiff --context a run web ls", "skiff run --context a web ls");
-        check("skiff -n", "skiff -n");
+            assert_eq!(moved.join(" ".as_ref()), expected);
+        }
     }
 
     #[test]
-    fn queries() {
-        let check = |pairs: &[(&str, &str)], expect: &str| assert_eq!(query(pairs), expect);
+    fn query_is_encoded_and_omits_empty_values() {
+        let check = |pairs: &[(&str, &str)], expected: &str| assert_eq!(query(pairs), expected);
         check(&[], "");
         check(&[("watch", ""), ("limit", "")], "");
         check(

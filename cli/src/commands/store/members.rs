@@ -97,14 +97,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_by_name_or_id() {
+    fn member_is_found_by_unique_name_or_id() {
         let member = |id, name: &str| pb::Member { id, name: name.into(), ..Default::default() };
         let members = [member(0xa1, "one"), member(0xb2, "two"), member(0xc3, "two")];
-        let check = |text: &str, expect: Option<u64>| assert_eq!(find(&members, text).ok(), expect, "{text}");
-        check("one", Some(0xa1));
-        check("b2", Some(0xb2));
-        check("two", None);
-        check("three", None);
-        check("", None);
+
+        for (text, expected) in [
+            ("one", Some(0xa1)),
+            ("b2", Some(0xb2)),
+            ("two", None),
+            ("three", None),
+            ("", None),
+        ] {
+            assert_eq!(find(&members, text).ok(), expected, "{text}");
+        }
     }
 }

@@ -53,13 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initial_clusters() {
-        let check = |text: &str, expect: Option<&[(&str, &str)]>| {
+    fn initial_cluster_needs_names_and_ports() {
+        let check = |text: &str, expected: Option<&[(&str, &str)]>| {
             let found = peers(text).ok();
             let found: Option<Vec<_>> =
                 found.as_ref().map(|f| f.iter().map(|p| (p.name.as_str(), p.addr.as_str())).collect());
-            assert_eq!(found.as_deref(), expect, "{text}");
+            assert_eq!(found.as_deref(), expected, "{text}");
         };
+
         check("a=10.0.0.1:2380,b=http://10.0.0.2:2380/", Some(&[("a", "10.0.0.1:2380"), ("b", "10.0.0.2:2380")]));
         check("a=10.0.0.1", None);
         check("10.0.0.1:2380", None);

@@ -236,14 +236,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
-        let check = |text: &str, expect: Option<Duration>| assert_eq!(duration(text).ok(), expect, "{text}");
+    fn durations_accept_units_and_reject_overflow() {
+        let check = |text: &str, expected: Option<Duration>| assert_eq!(duration(text).ok(), expected, "{text}");
         check("90", Some(Duration::from_secs(90)));
         check("90s", Some(Duration::from_secs(90)));
         check("30m", Some(Duration::from_secs(1800)));
         check("12h", Some(Duration::from_secs(43_200)));
         check("1.5h", Some(Duration::from_secs(5400)));
         check("250ms", Some(Duration::from_millis(250)));
+
         for bad in [
             "",
             "h",

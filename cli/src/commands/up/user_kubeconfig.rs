@@ -162,10 +162,12 @@ mod tests {
         let own = json!({"clusters": [{"cluster": {"server": "a"}}], "users": [{"user": {"token": "t"}}]});
         let mut config = parse(text).unwrap();
         assert_eq!(insert(&mut config, "local", &own, false).as_deref(), Some("work"));
+
         config["contexts"][1]["context"]["namespace"] = "mine".into();
         let before = config.clone();
         assert_eq!(insert(&mut config, "local", &own, true), None);
         assert_eq!(config, before);
+
         delete(&mut config, "local", "work");
         assert_eq!(config, parse(text).unwrap());
     }

@@ -124,6 +124,7 @@ mod tests {
         let pods: Vec<Pod<'_>> = (0..200).map(|n| ("node", vec![IpAddr::from([10, 42, n, 2])])).collect();
         let targets = (0..pods.len()).map(|index| ring_peers(&pods, index));
         let targets = targets.inspect(|targets| assert_eq!(targets.len(), TARGETS_MAX)).flatten();
+
         assert_eq!(targets.collect::<std::collections::BTreeSet<_>>().len(), pods.len());
         assert!(ring_peers(&pods[..1], 0).is_empty());
     }

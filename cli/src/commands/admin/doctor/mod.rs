@@ -230,6 +230,7 @@ mod tests {
     fn clocks_are_compared() {
         let output =
             |now_ms| fault_lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000).concat();
+
         assert_eq!(output(98_000), "");
         assert!(
             output(10_000).contains("90 s apart")

@@ -158,6 +158,7 @@ mod tests {
             let amounts = json!({"cpu": cpu, "memory": "8Gi", "pods": "110"});
             ("nodes", json!({"metadata": {"name": name, "uid": name}, "status": {"allocatable": amounts}}))
         };
+
         let pod = |name: &str, owner: Option<&str>, cpu: &str| {
             let owner = owner.map(
                 |kind| json!([{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": kind, "controller": true}]),
@@ -169,6 +170,7 @@ mod tests {
                 "spec": {"nodeName": "a", "schedulerName": "default-scheduler", "containers": [container]}, "status": {"phase": "Running"}}),
             )
         };
+
         let mut fenced = pod("db-0", Some("StatefulSet"), "1");
         fenced.1["metadata"]["annotations"] = json!({skiff_types::fencing::LEASE: "1"});
         fenced.1["status"]["conditions"] =
@@ -184,7 +186,7 @@ mod tests {
         ];
         let objects = objects.map(|(plural, object)| (Resource::new("", "v1", plural), object)).into();
         let rows = plan(&mut WhatIf::of(objects).unwrap(), "a").unwrap();
-        let expect = "\
+        let expected = "\
 POD      SERVES AGAIN  WHERE
 d/alone  with a        it has no controller. To move it in seconds, run it in a StatefulSet with the annotation skiff.dev/failover: fence
 d/db-0   after 7 s     on b
@@ -192,7 +194,7 @@ d/large  with a        no other node takes it: 0/2 nodes are available: 1 Insuff
 d/log    with a        it belongs to its node
 d/web    after 3 s     on b
 ";
-        assert_eq!(text("a", &rows, None), expect);
+        assert_eq!(text("a", &rows, None), expected);
         assert_eq!(text("a", &[], None), "No pod runs on node a: its loss has no impact.\n");
     }
 }

@@ -103,6 +103,7 @@ mod tests {
     fn accepts_only_complete_executables() {
         let own = std::fs::read("/proc/self/exe").unwrap();
         assert_eq!(architecture(&own).unwrap(), std::env::consts::ARCH);
+
         for length in [4, 20, 64, 4096, own.len() - 1] {
             assert!(architecture(&own[..length]).unwrap_err().to_string().contains("truncated"), "{length}");
         }

@@ -194,15 +194,17 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn any_object() {
+    fn any_object_is_described_field_by_field() {
         let object = json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a", "creationTimestamp": "t", "labels": {"a": "b", "c": "d"}},
             "data": {"hostPath": "1\n2\n", "ca.crt": "x"}, "verbs": ["get", "list"], "rules": [{"a": 1}]});
         let mut page = Page::default();
+
         page.head(&object);
         page.rest(&object);
         page.events(&[]);
-        let expect = "Name:              a\nLabels:            a=b\n                   c=d\nAnnotations:       <none>\nCreated:           t\n\
+        let expected = "Name:              a\nLabels:            a=b\n                   c=d\nAnnotations:       <none>\nCreated:           t\n\
             Data:\n  Host Path:\n    1\n    2\n  ca.crt:          x\nVerbs:             get, list\nRules:\n  [0]:\n    A:             1\nEvents:            <none>\n";
-        assert_eq!(page.text(), expect);
+
+        assert_eq!(page.text(), expected);
     }
 }

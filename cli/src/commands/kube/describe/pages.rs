@@ -240,12 +240,15 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn states() {
-        let check = |value: Value, expect: &str| assert_eq!(state(&value), expect);
-        check(json!({}), "Waiting");
-        check(json!({"running": {"startedAt": "t"}}), "Running since t");
-        check(json!({"waiting": {"reason": "CrashLoopBackOff", "message": "m"}}), "Waiting (CrashLoopBackOff: m)");
-        check(json!({"terminated": {"reason": "Error", "exitCode": 3}}), "Terminated (Error, exit code 3)");
+    fn container_state_includes_its_reason() {
+        for (value, expected) in [
+            (json!({}), "Waiting"),
+            (json!({"running": {"startedAt": "t"}}), "Running since t"),
+            (json!({"waiting": {"reason": "CrashLoopBackOff", "message": "m"}}), "Waiting (CrashLoopBackOff: m)"),
+            (json!({"terminated": {"reason": "Error", "exitCode": 3}}), "Terminated (Error, exit code 3)"),
+        ] {
+            assert_eq!(state(&value), expected);
+        }
     }
 
     #[test]
@@ -253,6 +256,7 @@ mod tests {
         let mut page = Page::default();
         secret(&mut page, &json!({"type": "Opaque", "data": {"k": "aGVsbG8="}}));
         let text = page.text();
+
         assert!(text.contains("5 bytes") && !text.contains("aGVsbG8"), "{text}");
     }
 }

@@ -115,6 +115,7 @@ mod tests {
     fn template_substitutes_key_number() {
         let put = pb::PutRequest::decode(&RequestTemplate::put("bench/", 3, 7).with(1234)[..]).unwrap();
         assert_eq!((&put.key[..], &put.value[..], put.lease), (&b"bench/00001234"[..], &b"vvv"[..], 7));
+
         let txn = pb::TxnRequest::decode(&RequestTemplate::txn(3).with(7)[..]).unwrap();
         assert_eq!(txn.compare[0].key, "bench/00000007");
     }

@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn events_are_counted_as_a_decoder_would() {
-        let mut seen = WatchCounts::default();
+        let mut counts = WatchCounts::default();
         let event = skiff_proto::etcd::mvccpb::Event::default();
         let response = pb::WatchResponse {
             header: Some(pb::ResponseHeader { revision: 300, ..Default::default() }),
@@ -164,8 +164,9 @@ mod tests {
             events: vec![event; 3],
             ..Default::default()
         };
-        seen.take(&response.encode_to_vec());
-        seen.take(&pb::WatchResponse { created: true, ..Default::default() }.encode_to_vec());
-        assert_eq!((seen.created, seen.events), (1, 3));
+
+        counts.take(&response.encode_to_vec());
+        counts.take(&pb::WatchResponse { created: true, ..Default::default() }.encode_to_vec());
+        assert_eq!((counts.created, counts.events), (1, 3));
     }
 }

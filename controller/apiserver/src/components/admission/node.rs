@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn identifies_restricted_labels() {
-        for (label, expect) in [
+        for (label, expected) in [
             ("kubernetes.io/hostname", false),
             ("topology.kubernetes.io/zone", false),
             ("node.kubernetes.io/instance-type", false),
@@ -340,60 +340,65 @@ mod tests {
             ("kubernetes.io/anything", true),
             ("x.k8s.io/anything", true),
         ] {
-            assert_eq!(is_restricted(label), expect, "{label}");
+            assert_eq!(is_restricted(label), expected, "{label}");
         }
     }
 
     #[test]
     fn a_node_writes_its_own_node() {
-        let check = |operation, name: &str, new: Value, old: Value, expect: &str| {
+        let check = |operation, name: &str, new: Value, old: Value, expected: &str| {
             let found = node_write("n1", operation, name, &new, &old).unwrap_or_default();
-            assert_eq!(found, expect, "{new}");
+            assert_eq!(found, expected, "{new}");
         };
-        let with = |labels: Value, spec: Value| json!({"metadata": {"name": "n1", "labels": labels}, "spec": spec});
-        let plain = || with(json!({}), json!({}));
-        let other = "node \"n1\" is not allowed to modify node \"n2\"";
-        check(Operation::Create, "n2", plain(), Value::Null, other);
+
+        let node = |labels: Value, spec: Value| json!({"metadata": {"name": "n1", "labels": labels}, "spec": spec});
+        let plain = || node(json!({}), json!({}));
+        let other_node_denied = "node \"n1\" is not allowed to modify node \"n2\"";
+        check(Operation::Create, "n2", plain(), Value::Null, other_node_denied);
         check(
             Operation::Create,
             "n1",
-            with(json!({"kubernetes.io/os": "linux"}), json!({"taints": [1]})),
+            node(json!({"kubernetes.io/os": "linux"}), json!({"taints": [1]})),
             Value::Null,
             "",
         );
+
         let labels = "node \"n1\" is not allowed to set the following labels: k8s.io/x, node-role.kubernetes.io/worker";
         check(
             Operation::Create,
             "n1",
-            with(json!({"node-role.kubernetes.io/worker": "", "k8s.io/x": ""}), json!({})),
+            node(json!({"node-role.kubernetes.io/worker": "", "k8s.io/x": ""}), json!({})),
             Value::Null,
             labels,
         );
         check(
             Operation::Update,
             "n1",
-            with(json!({}), json!({"taints": []})),
-            with(json!({}), json!({"taints": [1]})),
+            node(json!({}), json!({"taints": []})),
+            node(json!({}), json!({"taints": [1]})),
             "node \"n1\" is not allowed to modify taints",
         );
-        let range = with(json!({}), json!({"podCIDRs": ["10.42.7.0/25"]}));
+
+        let range = node(json!({}), json!({"podCIDRs": ["10.42.7.0/25"]}));
         check(Operation::Update, "n1", range, plain(), "node \"n1\" is not allowed to set podCIDR");
-        let modify = "is not allowed to modify labels: node-restriction.kubernetes.io/a";
+
+        let label_denied = "is not allowed to modify labels: node-restriction.kubernetes.io/a";
         check(
             Operation::Update,
             "n1",
             plain(),
-            with(json!({"node-restriction.kubernetes.io/a": "b"}), json!({})),
-            modify,
+            node(json!({"node-restriction.kubernetes.io/a": "b"}), json!({})),
+            label_denied,
         );
         check(Operation::Update, "n1", plain(), plain(), "");
+
         let claimed = |hash: &str| json!({"metadata": {"name": "n1", "annotations": {NODE_KEY_HASH: hash}}});
-        let kept = "node \"n1\" is not allowed to modify the annotation skiff.dev/node-key-hash";
+        let key_hash_denied = "node \"n1\" is not allowed to modify the annotation skiff.dev/node-key-hash";
         check(Operation::Update, "n1", claimed("a"), claimed("a"), "");
-        check(Operation::Update, "n1", claimed("b"), claimed("a"), kept);
-        check(Operation::Update, "n1", plain(), claimed("a"), kept);
-        check(Operation::Update, "n1", claimed("a"), plain(), kept);
-        check(Operation::Create, "n1", claimed("a"), Value::Null, kept);
+        check(Operation::Update, "n1", claimed("b"), claimed("a"), key_hash_denied);
+        check(Operation::Update, "n1", plain(), claimed("a"), key_hash_denied);
+        check(Operation::Update, "n1", claimed("a"), plain(), key_hash_denied);
+        check(Operation::Create, "n1", claimed("a"), Value::Null, key_hash_denied);
         check(Operation::Delete, "n1", Value::Null, plain(), "node \"n1\" is not allowed to delete itself");
     }
 
@@ -404,14 +409,16 @@ mod tests {
             spec["nodeName"] = json!("n1");
             json!({"metadata": {"name": "p", "annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": owner}, "spec": spec})
         };
+
         let own = || json!([{"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u", "controller": true}]);
-        let check = |pod: Value, expect: &str| {
+        let check = |pod: Value, expected: &str| {
             let found = mirror_pod("n1", &pod, Some("u")).unwrap_or_default();
             assert!(
-                found.ends_with(expect) && found.is_empty() == expect.is_empty(),
-                "{pod}: {found:?}, not {expect:?}"
+                found.ends_with(expected) && found.is_empty() == expected.is_empty(),
+                "{pod}: {found:?}, not {expected:?}"
             );
         };
+
         check(pod(json!({}), own()), "");
         check(json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1"}}), "can only create mirror pods");
         check(pod(json!({}), json!([])), "can only create pods with an owner reference set to itself");
@@ -419,16 +426,20 @@ mod tests {
             pod(json!({}), json!([own()[0], own()[0]])),
             "can only create pods with a single owner reference set to itself",
         );
-        let mut odd = own();
-        odd[0]["kind"] = json!("Deployment");
-        check(pod(json!({}), odd), "can only create pods with an owner reference set to itself");
-        let mut odd = own();
-        odd[0]["uid"] = json!("v");
-        check(pod(json!({}), odd), "node n1 UID mismatch: expected u got v");
-        let mut odd = own();
-        odd[0]["blockOwnerDeletion"] = json!(true);
-        check(pod(json!({}), odd), "must not set blockOwnerDeletion on an owner reference");
-        for (spec, what) in [
+
+        let mut owners = own();
+        owners[0]["kind"] = json!("Deployment");
+        check(pod(json!({}), owners), "can only create pods with an owner reference set to itself");
+
+        let mut owners = own();
+        owners[0]["uid"] = json!("v");
+        check(pod(json!({}), owners), "node n1 UID mismatch: expected u got v");
+
+        let mut owners = own();
+        owners[0]["blockOwnerDeletion"] = json!(true);
+        check(pod(json!({}), owners), "must not set blockOwnerDeletion on an owner reference");
+
+        for (spec, referenced) in [
             (json!({"serviceAccountName": "app"}), "a service account"),
             (
                 json!({"volumes": [{"projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]}),
@@ -443,7 +454,7 @@ mod tests {
             ),
             (json!({"resourceClaims": [{"name": "a"}]}), "resourceclaims"),
         ] {
-            check(pod(spec, own()), &format!("can not create pods that reference {what}"));
+            check(pod(spec, own()), &format!("can not create pods that reference {referenced}"));
         }
     }
 
@@ -454,26 +465,26 @@ mod tests {
             json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": node, "volumes": [{"projected": {"sources": [
                 {"serviceAccountToken": {"path": "a"}}, {"serviceAccountToken": {"path": "b", "audience": "vault"}}]}}]}})
         };
+
         let request = |kind: &str, uid: &str, audiences: Value| json!({"spec": {"audiences": audiences, "boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": "p", "uid": uid}}});
-        let check = |request: Value, pod: Option<Value>, expect: &str| {
+
+        for (request, pod, expected) in [
+            (request("Pod", "u", json!([])), Some(pod("n1")), ""),
+            (request("Pod", "u", json!(["vault"])), Some(pod("n1")), ""),
+            (request("Pod", "u", json!(["other"])), Some(pod("n1")), "audience \"other\" not found in pod spec volume"),
+            (request("Pod", "u", json!(["vault", ""])), Some(pod("n1")), "node may only request 0 or 1 audiences"),
+            (request("Pod", "u", json!([])), Some(pod("n2")), "scheduled on a different node"),
+            (request("Pod", "v", json!([])), Some(pod("n1")), "does not match the UID in record"),
+            (request("Pod", "", json!([])), Some(pod("n1")), "without a uid"),
+            (request("Pod", "u", json!([])), None, "not found"),
+            (request("Secret", "u", json!([])), None, "not bound to a pod"),
+            (json!({"spec": {}}), None, "not bound to a pod"),
+        ] {
             let found = token(&user, "app", &request, pod.as_ref(), &[]).err().map(|s| s.message).unwrap_or_default();
-            assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{request}: {found}");
-        };
-        check(request("Pod", "u", json!([])), Some(pod("n1")), "");
-        check(request("Pod", "u", json!(["vault"])), Some(pod("n1")), "");
-        check(
-            request("Pod", "u", json!(["other"])),
-            Some(pod("n1")),
-            "audience \"other\" not found in pod spec volume",
-        );
-        check(request("Pod", "u", json!(["vault", ""])), Some(pod("n1")), "node may only request 0 or 1 audiences");
-        check(request("Pod", "u", json!([])), Some(pod("n2")), "scheduled on a different node");
-        check(request("Pod", "v", json!([])), Some(pod("n1")), "does not match the UID in record");
-        check(request("Pod", "", json!([])), Some(pod("n1")), "without a uid");
-        check(request("Pod", "u", json!([])), None, "not found");
-        check(request("Secret", "u", json!([])), None, "not bound to a pod");
-        check(json!({"spec": {}}), None, "not bound to a pod");
-        let anybody = UserInfo::new("alice", []);
-        assert!(token(&anybody, "app", &json!({}), None, &[]).is_ok());
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{request}: {found}");
+        }
+
+        let non_node = UserInfo::new("alice", []);
+        assert!(token(&non_node, "app", &json!({}), None, &[]).is_ok());
     }
 }

@@ -220,15 +220,17 @@ mod tests {
 
     #[test]
     fn parses_enabled_plugins() {
-        let check = |plugins: &[&str], expect: Result<(bool, bool, bool), &str>| {
+        let check = |plugins: &[&str], expected: Result<(bool, bool, bool), &str>| {
             let plugins = plugins.iter().map(ToString::to_string).collect();
             let found = OptionalPlugins::load(&AdmissionOptions { plugins, configuration: None });
-            let found = found.map(|all| (all.pulls_always, all.tolerates_extended, all.node_selectors.is_some()));
-            match expect {
-                Ok(expect) => assert_eq!(found.unwrap(), expect),
+            let found = found
+                .map(|enabled| (enabled.pulls_always, enabled.tolerates_extended, enabled.node_selectors.is_some()));
+            match expected {
+                Ok(expected) => assert_eq!(found.unwrap(), expected),
                 Err(part) => assert!(found.unwrap_err().to_string().contains(part)),
             }
         };
+
         check(&[], Ok((false, false, false)));
         check(&["NodeRestriction", "AlwaysPullImages"], Ok((true, false, false)));
         check(&["ExtendedResourceToleration", "PodNodeSelector"], Ok((false, true, true)));
@@ -240,13 +242,17 @@ mod tests {
         let rules = OptionalPlugins { pulls_always: true, tolerates_extended: true, node_selectors: None };
         let requests = json!({"cpu": "1", "example.com/gpu": "1", "requests.example.com/x": "1"});
         let mut pod = json!({"spec": {"containers": [{"image": "a:1", "imagePullPolicy": "Never", "resources": {"requests": requests}}]}});
+
         rules.mutate(&mut pod, None);
         let once = pod.clone();
         rules.mutate(&mut pod, None);
-        assert_eq!(pod, once, "twice");
+
+        assert_eq!(pod, once, "the mutation is idempotent");
         assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], "Always");
-        let expect = json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]);
-        assert_eq!(pod["spec"]["tolerations"], expect);
+
+        let expected = json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]);
+        assert_eq!(pod["spec"]["tolerations"], expected);
+
         OptionalPlugins::default().mutate(&mut pod, None);
         assert_eq!(pod, once);
         rules.mutate(&mut json!({"spec": 1}), None);
@@ -256,30 +262,35 @@ mod tests {
     fn only_new_images_are_pulled_always() {
         let rules = OptionalPlugins { pulls_always: true, ..OptionalPlugins::default() };
         let pod = |image: &str| json!({"spec": {"containers": [{"image": image, "imagePullPolicy": "Never"}]}});
-        let check = |old: Option<Value>, expect: &str| {
+
+        for (old, expected) in [
+            (None, "Always"),
+            (Some(pod("a:1")), "Never"),
+            (Some(pod("a:0")), "Always"),
+            (Some(json!({"spec": {"initContainers": [{"image": "a:1"}]}})), "Never"),
+        ] {
             let mut pod = pod("a:1");
             rules.mutate(&mut pod, old.as_ref());
-            assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], expect, "{old:?}");
-        };
-        check(None, "Always");
-        check(Some(pod("a:1")), "Never");
-        check(Some(pod("a:0")), "Always");
-        check(Some(json!({"spec": {"initContainers": [{"image": "a:1"}]}})), "Never");
+            assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], expected, "{old:?}");
+        }
     }
 
     #[test]
     fn merges_pod_and_namespace_node_selectors() {
-        let check = |own: Value, required: &str, allowed: &str, expect: Result<Value, &str>| {
+        let check = |own: Value, required: &str, allowed: &str, expected: Result<Value, &str>| {
             let pod = json!({"spec": {"nodeSelector": own}});
             let found = select_nodes(&pod, &labels(required).unwrap(), &labels(allowed).unwrap());
-            assert_eq!(found.map(Value::Object), expect, "{own} {required} {allowed}");
+            assert_eq!(found.map(Value::Object), expected, "{own} {required} {allowed}");
         };
+
         check(json!({"a": "1"}), "b=2", "", Ok(json!({"a": "1", "b": "2"})));
         check(json!({"a": "1"}), "a=1, b=2", "a=1,b=2", Ok(json!({"a": "1", "b": "2"})));
+
         let conflict = "pod node label selector conflicts with its namespace node label selector";
         check(json!({"a": "1"}), "a=2", "", Err(conflict));
-        let barred = "pod node label selector labels conflict with its namespace whitelist";
-        check(json!({"a": "1"}), "b=2", "b=2", Err(barred));
+
+        let not_allowed = "pod node label selector labels conflict with its namespace whitelist";
+        check(json!({"a": "1"}), "b=2", "b=2", Err(not_allowed));
         assert_eq!(labels("a"), Err("invalid selector: [a]".into()));
     }
 }

@@ -98,12 +98,16 @@ mod tests {
             let webhooks = names.map(|names| names.iter().map(|name| json!({"name": name})).collect::<Vec<_>>());
             let object = webhooks.map(|webhooks| json!({"webhooks": webhooks}).to_string());
             table.apply(key, object.as_deref().map(str::as_bytes));
-            let names = |all: &OrderedWebhooks| all.iter().map(|w| w.name.clone()).collect::<Vec<_>>().join(" ");
+            let names = |ordered: &OrderedWebhooks| {
+                ordered.iter().map(|webhook| webhook.name.clone()).collect::<Vec<_>>().join(" ")
+            };
             (names(&table.mutating.ordered), names(&table.validating.ordered))
         };
+
         put("mutatingwebhookconfigurations/b", Some(&["b2", "b1"]));
         put("validatingwebhookconfigurations/v", Some(&["v"]));
         assert_eq!(put("mutatingwebhookconfigurations/a", Some(&["a"])), ("a b2 b1".into(), "v".into()));
+
         put("validatingadmissionpolicies/p", Some(&["p"]));
         assert_eq!(put("mutatingwebhookconfigurations/b", None), ("a".into(), "v".into()));
     }

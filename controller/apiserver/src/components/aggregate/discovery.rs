@@ -109,10 +109,11 @@ mod tests {
     #[test]
     fn only_the_groups_own_paths_are_taken() {
         let document = json!({"paths": {"/apis/sea/v1/": 1, "/apis/sea/v1/boats": 2, "/apis/sea/v1beta1/": 3, "/version": 4}, "definitions": {"Boat": {}}});
-        let expect = json!({"paths": {"/apis/sea/v1/": 1, "/apis/sea/v1/boats": 2}, "definitions": {"Boat": {}}});
-        assert_eq!(extract_group(document, "/apis/sea/v1"), expect);
-        for odd in [json!(null), json!({}), json!([]), json!({"paths": []})] {
-            assert!(!extract_group(odd, "/apis/sea/v1")["paths"].is_object());
+        let expected = json!({"paths": {"/apis/sea/v1/": 1, "/apis/sea/v1/boats": 2}, "definitions": {"Boat": {}}});
+        assert_eq!(extract_group(document, "/apis/sea/v1"), expected);
+
+        for malformed in [json!(null), json!({}), json!([]), json!({"paths": []})] {
+            assert!(!extract_group(malformed, "/apis/sea/v1")["paths"].is_object());
         }
     }
 }

@@ -175,11 +175,13 @@ mod tests {
         ];
         let others = ["audit.log", "audit-x.log", "other-2020-01-01T00-00-00.000.log"];
         let now: Timestamp = "2026-01-03T12:00:00Z".parse().unwrap();
-        let check = |backups_max: usize, days_max: u32, expect: &[&str]| {
+
+        let check = |backups_max: usize, days_max: u32, expected: &[&str]| {
             let all = names.iter().chain(&others).map(|name| name.to_string()).collect();
             let rotation = Rotation { bytes_max: 1, backups_max, days_max };
-            assert_eq!(find_outdated(all, ("audit", ".log"), rotation, now), expect, "{backups_max} {days_max}");
+            assert_eq!(find_outdated(all, ("audit", ".log"), rotation, now), expected, "{backups_max} {days_max}");
         };
+
         check(0, 0, &[]);
         check(1, 0, &[names[2], names[0]]);
         check(0, 2, &[names[0]]);
@@ -192,12 +194,15 @@ mod tests {
         let folder = temporary.path().to_owned();
         let path = folder.join("deep/audit.log");
         let mut log = Log::open(&path, Rotation { bytes_max: 10, backups_max: 2, days_max: 0 }).unwrap();
+
         for line in ["one\n", "two\n", "three\n", "four is long\n", "five\n", "six\n"] {
             log.append(line.as_bytes()).unwrap();
         }
+
         let mut names: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().map(|e| e.unwrap().path()).collect();
         names.sort();
-        let read: Vec<String> = names.iter().map(|name| fs::read_to_string(name).unwrap()).collect();
-        assert_eq!(read, ["three\n", "four is long\n", "five\nsix\n"]);
+        let contents: Vec<String> = names.iter().map(|name| fs::read_to_string(name).unwrap()).collect();
+
+        assert_eq!(contents, ["three\n", "four is long\n", "five\nsix\n"]);
     }
 }

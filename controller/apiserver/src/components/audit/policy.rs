@@ -190,19 +190,25 @@ rules:
 - {level: Request, namespaces: ['']}
 ",
         );
+
         assert!(policy.problems().is_empty());
-        let check = |user: &str, request: &str, expect: Level| {
+        let check = |user: &str, request: &str, expected: Level| {
             let (method, path) = request.split_once(' ').unwrap();
             let info = RequestInfo::parse(method, path, &Query::default()).unwrap();
             let ruling = policy.evaluate(&UserInfo::new(user, ["devs"]), &info);
-            assert_eq!(ruling.level, expect, "{user} {request}");
+            assert_eq!(ruling.level, expected, "{user} {request}");
             ruling
         };
+
         check("robot", "GET /api/v1/namespaces/shop/secrets/key", Level::None);
-        let whole = check("ann", "GET /api/v1/namespaces/shop/secrets/key", Level::RequestResponse);
-        assert_eq!((whole.omitted, whole.omits_managed_fields), (vec![Stage::RequestReceived], false));
-        let part = check("ann", "GET /api/v1/namespaces/shop/secrets/other", Level::Metadata);
-        assert_eq!((part.omitted, part.omits_managed_fields), (vec![Stage::RequestReceived, Stage::Panic], true));
+        let full = check("ann", "GET /api/v1/namespaces/shop/secrets/key", Level::RequestResponse);
+        assert_eq!((full.omitted, full.omits_managed_fields), (vec![Stage::RequestReceived], false));
+
+        let metadata_only = check("ann", "GET /api/v1/namespaces/shop/secrets/other", Level::Metadata);
+        assert_eq!(
+            (metadata_only.omitted, metadata_only.omits_managed_fields),
+            (vec![Stage::RequestReceived, Stage::Panic], true)
+        );
         check("ann", "GET /api/v1/namespaces/shop/pods/p/log", Level::Metadata);
         check("ann", "GET /api/v1/namespaces/shop/pods/p", Level::None);
         check("ann", "GET /apis/apps/v1/namespaces/shop/deployments/d/scale", Level::Metadata);
@@ -214,21 +220,23 @@ rules:
 
     #[test]
     fn errors_name_the_invalid_field() {
-        let check = |rules: &str, expect: &str| {
+        for (rules, expected) in [
+            ("[]", "rules: Required value"),
+            ("[{level: All}]", "rules[0].level: unknown variant `All`"),
+            ("[{}]", "rules[0]: missing field `level`"),
+            ("[{level: None, user: [a]}]", "rules[0].user: unknown field `user`"),
+            ("[{level: None, omitStages: [End]}]", "rules[0].omitStages[0]: unknown variant `End`"),
+            ("[{level: None, nonResourceURLs: [version]}]", "rules[0].nonResourceURLs[0]: Invalid value: \"version\""),
+            ("[{level: None, nonResourceURLs: ['/a*b']}]", "must be the final character"),
+            ("[{level: None, nonResourceURLs: [/a], namespaces: [b]}]", "rules[0].nonResourceURLs: Forbidden"),
+        ] {
             let text = format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: {rules}}}");
-            let read = config_file::parse::<Policy>(&text, "Policy", &["audit.k8s.io/v1"]);
-            let told =
-                read.map(|policy| policy.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "));
-            let told = told.unwrap_or_else(|why| why);
-            assert!(told.contains(expect), "{rules}: {told}");
-        };
-        check("[]", "rules: Required value");
-        check("[{level: All}]", "rules[0].level: unknown variant `All`");
-        check("[{}]", "rules[0]: missing field `level`");
-        check("[{level: None, user: [a]}]", "rules[0].user: unknown field `user`");
-        check("[{level: None, omitStages: [End]}]", "rules[0].omitStages[0]: unknown variant `End`");
-        check("[{level: None, nonResourceURLs: [version]}]", "rules[0].nonResourceURLs[0]: Invalid value: \"version\"");
-        check("[{level: None, nonResourceURLs: ['/a*b']}]", "must be the final character");
-        check("[{level: None, nonResourceURLs: [/a], namespaces: [b]}]", "rules[0].nonResourceURLs: Forbidden");
+            let parsed = config_file::parse::<Policy>(&text, "Policy", &["audit.k8s.io/v1"]);
+            let message =
+                parsed.map(|policy| policy.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "));
+            let message = message.unwrap_or_else(|error| error);
+
+            assert!(message.contains(expected), "{rules}: {message}");
+        }
     }
 }

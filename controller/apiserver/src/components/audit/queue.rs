@@ -101,12 +101,14 @@ mod tests {
         let line = Bytes::from(vec![b'x'; 1 << 20]);
         (0..40).for_each(|_| queue.put(line.clone()));
         assert_eq!(queue.lost().count(), 9, "31 fit, because each includes a newline");
-        let began = tokio::time::Instant::now();
+
+        let start = tokio::time::Instant::now();
         queue.capacity.clone().acquire_many_owned(queue.capacity.available_permits() as u32).await.unwrap().forget();
         queue.wait().await;
-        assert_eq!(began.elapsed(), WAIT_MAX);
+        assert_eq!(start.elapsed(), WAIT_MAX);
+
         drop(lines.recv().await);
         queue.wait().await;
-        assert_eq!(began.elapsed(), WAIT_MAX, "the queue has capacity again");
+        assert_eq!(start.elapsed(), WAIT_MAX, "the queue has capacity again");
     }
 }

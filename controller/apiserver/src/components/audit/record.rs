@@ -282,14 +282,15 @@ mod tests {
 
     #[test]
     fn strips_managed_fields_from_lists_and_tables() {
-        let one = |more: Value| json!({"metadata": {"name": "a", "managedFields": [1]}, "spec": more});
+        let item = |spec: Value| json!({"metadata": {"name": "a", "managedFields": [1]}, "spec": spec});
         let check = |mut object: Value| {
             remove_managed_fields(&mut object);
             assert!(!object.to_string().contains("managedFields"), "{object}");
             assert!(object.to_string().contains("\"name\":\"a\""), "{object}");
         };
-        check(one(json!({})));
-        check(json!({"items": [one(json!(1)), one(json!(2))]}));
-        check(json!({"rows": [{"cells": [], "object": one(json!(1))}]}));
+
+        check(item(json!({})));
+        check(json!({"items": [item(json!(1)), item(json!(2))]}));
+        check(json!({"rows": [{"cells": [], "object": item(json!(1))}]}));
     }
 }

@@ -279,7 +279,8 @@ mod tests {
     fn unparsable_expiration_counts_as_expired() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let encode = |text: &str| json!(base64::engine::general_purpose::STANDARD.encode(text));
-        for (expiration, expect) in [
+
+        for (expiration, expected) in [
             (Value::Null, false),
             (encode(""), false),
             (encode("2026-01-01T00:00:01Z"), false),
@@ -290,17 +291,18 @@ mod tests {
             (json!("***"), true),
             (json!(7), true),
         ] {
-            assert_eq!(is_expired(&json!({"data": {"expiration": expiration}}), now), expect, "{expiration}");
+            assert_eq!(is_expired(&json!({"data": {"expiration": expiration}}), now), expected, "{expiration}");
         }
     }
 
     #[test]
     fn tokens_expire_a_minute_after_the_deletion_timestamp() {
         let now: Timestamp = "2026-01-01T00:02:00Z".parse().unwrap();
-        for (deleted, expect) in
+
+        for (deleted, expected) in
             [(None, false), (Some("2026-01-01T00:01:00Z"), false), (Some("2026-01-01T00:00:59Z"), true)]
         {
-            assert_eq!(is_past_deletion(&json!({"metadata": {"deletionTimestamp": deleted}}), now), expect);
+            assert_eq!(is_past_deletion(&json!({"metadata": {"deletionTimestamp": deleted}}), now), expected);
         }
     }
 }

@@ -104,14 +104,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers() {
-        let check = |lines: &[(&'static str, &[u8])], expect: Option<ImpersonationTarget>| {
+    fn target_is_read_from_utf8_headers() {
+        let check = |lines: &[(&'static str, &[u8])], expected: Option<ImpersonationTarget>| {
             let mut headers = HeaderMap::new();
             for (name, value) in lines {
                 headers.append(*name, HeaderValue::from_bytes(value).unwrap());
             }
-            assert_eq!(ImpersonationTarget::read(&headers).ok(), expect, "{lines:?}");
+            assert_eq!(ImpersonationTarget::read(&headers).ok(), expected, "{lines:?}");
         };
+
         check(&[], Some(ImpersonationTarget::default()));
         check(
             &[("impersonate-user", "jos\u{e9}".as_bytes()), ("impersonate-group", b"a"), ("impersonate-group", b"b")],

@@ -252,23 +252,28 @@ mod tests {
         let request = Attributes { verb: "list".into(), resource: "pods".into(), ..Default::default() };
         let mut agent = UserInfo::service_account("ops", "agent", "");
         agent.extra.insert(NODE_NAME.into(), vec!["n1".into()]);
-        let shown = |demand: &Requirement| match demand {
+
+        let describe = |requirement: &Requirement| match requirement {
             Requirement::Permission(a) => {
-                let below = if a.subresource.is_empty() { String::new() } else { format!("/{}", a.subresource) };
+                let suffix = if a.subresource.is_empty() { String::new() } else { format!("/{}", a.subresource) };
                 let group = if a.group.is_empty() { "core" } else { &a.group };
-                format!("{} {group} {}{below} {}{}", a.verb, a.resource, a.namespace, a.name).trim_end().to_owned()
+                format!("{} {group} {}{suffix} {}{}", a.verb, a.resource, a.namespace, a.name).trim_end().to_owned()
             }
-            Requirement::Forbidden(_, why) => why.clone(),
+            Requirement::Forbidden(_, reason) => reason.clone(),
         };
-        let check = |mode: Mode, wanted: ImpersonationTarget, expect: &[&str]| {
-            let applies_to = mode.applies_to(&agent, &wanted);
-            let found = if applies_to { mode.requirements(&wanted, &request) } else { Vec::new() };
-            assert_eq!(found.iter().map(shown).collect::<Vec<_>>(), expect, "{mode:?} {wanted:?}");
+
+        let check = |mode: Mode, requested: ImpersonationTarget, expected: &[&str]| {
+            let applies_to = mode.applies_to(&agent, &requested);
+            let found = if applies_to { mode.requirements(&requested, &request) } else { Vec::new() };
+            assert_eq!(found.iter().map(describe).collect::<Vec<_>>(), expected, "{mode:?} {requested:?}");
         };
+
         let by_name = |name: &str| target(name, "", &[], &[]);
-        let (own, be) = ("impersonate-on:associated-node:list core pods", "impersonate:associated-node");
-        check(Mode::AssociatedNode, by_name("system:node:n1"), &[own, &format!("{be} {GROUP} nodes *")]);
+        let own = "impersonate-on:associated-node:list core pods";
+        let verb = "impersonate:associated-node";
+        check(Mode::AssociatedNode, by_name("system:node:n1"), &[own, &format!("{verb} {GROUP} nodes *")]);
         check(Mode::AssociatedNode, by_name("system:node:n2"), &[]);
+
         let node = [
             "impersonate-on:arbitrary-node:list core pods",
             "impersonate:arbitrary-node authentication.k8s.io nodes n2",
@@ -276,6 +281,7 @@ mod tests {
         check(Mode::ArbitraryNode, by_name("system:node:n2"), &node);
         check(Mode::ArbitraryNode, target("system:node:n2", "", &[NODES], &[]), &[]);
         check(Mode::ArbitraryNode, by_name("ann"), &[]);
+
         let account = [
             "impersonate-on:serviceaccount:list core pods",
             "impersonate:serviceaccount authentication.k8s.io serviceaccounts opsbot",
@@ -283,7 +289,8 @@ mod tests {
         check(Mode::ServiceAccount, by_name("system:serviceaccount:ops:bot"), &account);
         check(Mode::UserInfo, by_name("system:serviceaccount:ops:bot"), &[]);
         check(Mode::UserInfo, by_name("system:node:n2"), &[]);
-        let whole = target("ann", "7", &["devs"], &[("a.io/b", "c")]);
+
+        let full_identity = target("ann", "7", &["devs"], &[("a.io/b", "c")]);
         let user = [
             "impersonate-on:user-info:list core pods",
             "impersonate:user-info authentication.k8s.io users ann",
@@ -291,17 +298,30 @@ mod tests {
             "impersonate:user-info authentication.k8s.io groups devs",
             "impersonate:user-info authentication.k8s.io userextras/a.io/b c",
         ];
-        check(Mode::UserInfo, whole, &user);
+        check(Mode::UserInfo, full_identity, &user);
+
         let masters = Mode::UserInfo.requirements(&target("x", "", &[MASTERS], &[]), &request);
-        assert!(masters.iter().map(shown).any(|told| told == "impersonating the system:masters group is not allowed"));
-        let odd = Mode::UserInfo.requirements(&target("x", "", &[], &[("scopes", "view")]), &request);
-        assert!(odd.iter().map(shown).any(|told| told.starts_with("impersonating an invalid key in extra")));
-        let old = [
+        assert!(
+            masters
+                .iter()
+                .map(describe)
+                .any(|message| message == "impersonating the system:masters group is not allowed")
+        );
+
+        let invalid_extra = Mode::UserInfo.requirements(&target("x", "", &[], &[("scopes", "view")]), &request);
+        assert!(
+            invalid_extra
+                .iter()
+                .map(describe)
+                .any(|message| message.starts_with("impersonating an invalid key in extra"))
+        );
+
+        let legacy = [
             "impersonate core users x",
             "impersonate core groups system:masters",
             "impersonate authentication.k8s.io userextras/scopes view",
         ];
-        check(Mode::Unconstrained, target("x", "", &[MASTERS], &[("scopes", "view")]), &old);
+        check(Mode::Unconstrained, target("x", "", &[MASTERS], &[("scopes", "view")]), &legacy);
         check(
             Mode::Unconstrained,
             by_name("system:serviceaccount:ops:bot"),
@@ -311,11 +331,13 @@ mod tests {
 
     #[test]
     fn adds_implied_groups() {
-        let check = |mode: Mode, name: &str, groups: &[&str], expect: &[&str]| {
-            assert_eq!(mode.user(target(name, "", groups, &[])).groups, expect, "{mode:?} {name} {groups:?}");
+        let check = |mode: Mode, name: &str, groups: &[&str], expected: &[&str]| {
+            assert_eq!(mode.user(target(name, "", groups, &[])).groups, expected, "{mode:?} {name} {groups:?}");
         };
+
         check(Mode::ArbitraryNode, "system:node:n", &[], &[NODES, AUTHENTICATED]);
         check(Mode::Unconstrained, "system:node:n", &[], &[AUTHENTICATED]);
+
         let account = ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED];
         check(Mode::ServiceAccount, "system:serviceaccount:a:b", &[], &account);
         check(Mode::Unconstrained, "system:serviceaccount:a:b", &["g"], &["g", AUTHENTICATED]);
@@ -327,8 +349,10 @@ mod tests {
     fn last_successful_mode_is_tried_first() {
         let last = LastModes::default();
         assert_eq!(last.order("ann"), Mode::ALL);
+
         last.record("ann", Mode::Unconstrained);
         assert_eq!((last.order("ann")[0], last.order("ann").len()), (Mode::Unconstrained, Mode::ALL.len()));
+
         (0..CACHED_USERS_MAX).for_each(|n| last.record(&n.to_string(), Mode::UserInfo));
         assert!(last.0.lock().len() <= CACHED_USERS_MAX);
     }

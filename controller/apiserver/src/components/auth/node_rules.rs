@@ -209,18 +209,64 @@ mod tests {
     #[test]
     fn node_may_access_what_its_pods_need() {
         // `verb group/resource/sub namespace name selector`, with `-` for nothing.
-        let check = |request: &str, expect: &str| {
-            let words: Vec<&str> = request.split(' ').map(|w| if w == "-" { "" } else { w }).collect();
-            let path: Vec<&str> = words[1].split('/').collect();
-            let text = |list: &[&str], at: usize| list.get(at).copied().unwrap_or_default().to_string();
+        for (request, expected) in [
+            ("get /secrets a s", "if secrets"),
+            ("list /secrets a s", "if secrets"),
+            ("list /secrets - s", "no can only read namespaced object of this type"),
+            ("update /secrets a s", "no can only read resources of this type"),
+            ("get /persistentvolumes - v", "if persistentvolumes"),
+            ("list /persistentvolumes", "no can only get individual resources of this type"),
+            ("patch /persistentvolumeclaims/status a c", "if persistentvolumeclaims"),
+            ("patch /persistentvolumeclaims a c", "no can only get individual resources of this type"),
+            ("get resource.k8s.io/resourceclaims a c", "if resourceclaims"),
+            ("create /serviceaccounts/token a app", "if serviceaccounts"),
+            ("create /serviceaccounts/token a", "no can only create tokens for individual service accounts"),
+            ("list /serviceaccounts a", "no can only get individual resources of this type"),
+            ("get /nodes - n1", "yes"),
+            ("get /nodes - n2", "no node 'n1' cannot read 'n2', only its own Node object"),
+            ("watch /nodes", "no node 'n1' cannot read all nodes, only its own Node object"),
+            ("patch /nodes/status - n1", "yes"),
+            ("delete /nodes - n1", "no"),
+            ("get /nodes/proxy - n1", "no"),
+            ("get /pods a p", "if pods"),
+            ("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n1", "yes"),
+            ("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no"),
+            ("create resource.k8s.io/resourceslices", "no"),
+            ("list /pods - - spec.nodeName=n1", "yes"),
+            ("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector"),
+            ("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector"),
+            ("deletecollection /pods a - spec.nodeName=n1", "no"),
+            ("create /pods/exec a p", "no"),
+            ("update /pods a p", "no"),
+            ("create /pods/eviction a p", "yes"),
+            ("update coordination.k8s.io/leases kube-node-lease n1", "yes"),
+            (
+                "update coordination.k8s.io/leases kube-node-lease n2",
+                "no can only access node lease with the same name as the requesting node",
+            ),
+            (
+                "create coordination.k8s.io/leases kube-system x",
+                "no can only access leases in the \"kube-node-lease\" system namespace",
+            ),
+            (
+                "list coordination.k8s.io/leases kube-node-lease",
+                "no can only get, create, update, patch, or delete a node lease",
+            ),
+            ("create certificates.k8s.io/certificatesigningrequests", "yes"),
+            ("update certificates.k8s.io/certificatesigningrequests/approval - x", "no"),
+            ("list apps/deployments", "no"),
+        ] {
+            let parts: Vec<&str> = request.split(' ').map(|part| if part == "-" { "" } else { part }).collect();
+            let path: Vec<&str> = parts[1].split('/').collect();
+            let text = |list: &[&str], index: usize| list.get(index).copied().unwrap_or_default().to_string();
             let attributes = Attributes {
-                verb: text(&words, 0),
+                verb: text(&parts, 0),
                 group: text(&path, 0),
                 resource: text(&path, 1),
                 subresource: text(&path, 2),
-                namespace: text(&words, 2),
-                name: text(&words, 3),
-                fields: FieldSelector::read(&text(&words, 4)).unwrap(),
+                namespace: text(&parts, 2),
+                name: text(&parts, 3),
+                fields: FieldSelector::read(&text(&parts, 4)).unwrap(),
                 ..Default::default()
             };
             let found = match rule("n1", &attributes) {
@@ -228,52 +274,8 @@ mod tests {
                 Rule::IfUsed(resource) => format!("if {resource}"),
                 Rule::Deny(reason) => format!("no {reason}"),
             };
-            assert_eq!(found.trim(), expect, "{request}");
-        };
-        check("get /secrets a s", "if secrets");
-        check("list /secrets a s", "if secrets");
-        check("list /secrets - s", "no can only read namespaced object of this type");
-        check("update /secrets a s", "no can only read resources of this type");
-        check("get /persistentvolumes - v", "if persistentvolumes");
-        check("list /persistentvolumes", "no can only get individual resources of this type");
-        check("patch /persistentvolumeclaims/status a c", "if persistentvolumeclaims");
-        check("patch /persistentvolumeclaims a c", "no can only get individual resources of this type");
-        check("get resource.k8s.io/resourceclaims a c", "if resourceclaims");
-        check("create /serviceaccounts/token a app", "if serviceaccounts");
-        check("create /serviceaccounts/token a", "no can only create tokens for individual service accounts");
-        check("list /serviceaccounts a", "no can only get individual resources of this type");
-        check("get /nodes - n1", "yes");
-        check("get /nodes - n2", "no node 'n1' cannot read 'n2', only its own Node object");
-        check("watch /nodes", "no node 'n1' cannot read all nodes, only its own Node object");
-        check("patch /nodes/status - n1", "yes");
-        check("delete /nodes - n1", "no");
-        check("get /nodes/proxy - n1", "no");
-        check("get /pods a p", "if pods");
-        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n1", "yes");
-        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no");
-        check("create resource.k8s.io/resourceslices", "no");
-        check("list /pods - - spec.nodeName=n1", "yes");
-        check("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector");
-        check("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector");
-        check("deletecollection /pods a - spec.nodeName=n1", "no");
-        check("create /pods/exec a p", "no");
-        check("update /pods a p", "no");
-        check("create /pods/eviction a p", "yes");
-        check("update coordination.k8s.io/leases kube-node-lease n1", "yes");
-        check(
-            "update coordination.k8s.io/leases kube-node-lease n2",
-            "no can only access node lease with the same name as the requesting node",
-        );
-        check(
-            "create coordination.k8s.io/leases kube-system x",
-            "no can only access leases in the \"kube-node-lease\" system namespace",
-        );
-        check(
-            "list coordination.k8s.io/leases kube-node-lease",
-            "no can only get, create, update, patch, or delete a node lease",
-        );
-        check("create certificates.k8s.io/certificatesigningrequests", "yes");
-        check("update certificates.k8s.io/certificatesigningrequests/approval - x", "no");
-        check("list apps/deployments", "no");
+
+            assert_eq!(found.trim(), expected, "{request}");
+        }
     }
 }

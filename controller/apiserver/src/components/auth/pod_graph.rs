@@ -169,14 +169,16 @@ mod tests {
                 "containers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "s2"}}}], "envFrom": [{"configMapRef": {"name": "c2"}}]}],
             }})
         };
+
         let put = |graph: &mut PodGraph, key: &str, pod: Option<Value>| {
             graph.apply(key, pod.map(|p| p.to_string().into_bytes()).as_deref());
         };
         put(&mut graph, "a/p", Some(pod("n1", "s1")));
         put(&mut graph, "a/q", Some(pod("n1", "s3")));
-        let check = |graph: &PodGraph, resource, name, expect| {
-            assert_eq!(graph.uses("n1", resource, "a", name), expect, "{resource} {name}");
+        let check = |graph: &PodGraph, resource, name, expected| {
+            assert_eq!(graph.uses("n1", resource, "a", name), expected, "{resource} {name}");
         };
+
         for (resource, name) in [
             ("pods", "p"),
             ("secrets", "s1"),
@@ -194,14 +196,18 @@ mod tests {
                 "{resource} {name}"
             );
         }
+
         check(&graph, "secrets", "c1", false);
         put(&mut graph, "a/p", Some(pod("n1", "other")));
         check(&graph, "secrets", "s1", false);
+
         put(&mut graph, "a/p", None);
         check(&graph, "secrets", "s2", true);
+
         put(&mut graph, "a/q", None);
         check(&graph, "secrets", "s2", false);
         assert!(graph.nodes.is_empty() && graph.pods.is_empty());
+
         let mut mirror = pod("n1", "s1");
         meta::set_annotation(&mut mirror, MIRROR, "x");
         put(&mut graph, "a/m", Some(mirror));

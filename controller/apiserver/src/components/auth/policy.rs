@@ -89,6 +89,7 @@ mod tests {
         let put = async |key: String, value: skiff_json::Value| {
             store.txn(Txn::of(Op::put(key.into_bytes(), value.to_string().into_bytes()))).await.unwrap();
         };
+
         let attributes = |name: &str| Attributes {
             verb: "get".into(),
             resource: "pods".into(),
@@ -96,9 +97,11 @@ mod tests {
             name: name.into(),
             ..Default::default()
         };
+
         let root = format!("{}{GROUP}/", keys::ROOT);
         let role = json!({"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]});
         put(format!("{root}roles/a/r"), role).await;
+
         for round in 0..300 {
             put(format!("{}core/pods/a/p{round}", keys::ROOT), json!({})).await;
             let user = UserInfo::new(format!("u{round}"), []);
@@ -111,6 +114,7 @@ mod tests {
                 assert!(cache.allows(&user, &attributes("p")), "the binding {round} was acknowledged");
             }
         }
+
         assert_eq!(cache.policy.loads(), 1);
         following.abort();
     }

@@ -479,20 +479,22 @@ mod tests {
         policy.update(PolicyKind::Binding, "ns", "b", Some(&bind("Role", "reader", ann)));
         let everybody = json!([{"kind": "Group", "name": "system:authenticated"}]);
         policy.update(PolicyKind::Binding, "", "i", Some(&bind("ClusterRole", "info", everybody)));
+
         policy
     }
 
-    fn wants(text: &str) -> Attributes {
-        let words: Vec<&str> = text.split(' ').collect();
-        if words[1].starts_with('/') {
-            return Attributes { verb: words[0].into(), path: Some(words[1].into()), ..Default::default() };
+    fn attributes(text: &str) -> Attributes {
+        let parts: Vec<&str> = text.split(' ').collect();
+        if parts[1].starts_with('/') {
+            return Attributes { verb: parts[0].into(), path: Some(parts[1].into()), ..Default::default() };
         }
-        let (group, resource) = words[1].split_once(':').unwrap_or(("", words[1]));
+        let (group, resource) = parts[1].split_once(':').unwrap_or(("", parts[1]));
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let (namespace, name) = words.get(2).and_then(|w| w.split_once('/')).unwrap_or_default();
+        let (namespace, name) = parts.get(2).and_then(|w| w.split_once('/')).unwrap_or_default();
         let owned = |s: &str| s.to_string();
+
         Attributes {
-            verb: owned(words[0]),
+            verb: owned(parts[0]),
             group: owned(group),
             resource: owned(resource),
             subresource: owned(subresource),
@@ -503,55 +505,59 @@ mod tests {
     }
 
     #[test]
-    fn rules_decide() {
-        let check = |user: &str, request: &str, expect: bool| {
+    fn request_is_allowed_only_by_a_bound_rule() {
+        for (user, request, expected) in [
+            ("ann", "get pods ns/p", true),
+            ("ann", "get pods/log ns/p", true),
+            ("ann", "get pods/exec ns/p", false),
+            ("ann", "delete pods ns/p", false),
+            ("ann", "get pods other/p", false),
+            ("ann", "get pods", false),
+            ("ann", "update apps:deployments/scale ns/d", true),
+            ("ann", "update apps:deployments ns/d", false),
+            ("ann", "get secrets ns/s", true),
+            ("ann", "get secrets ns/t", false),
+            ("ann", "get /healthz", true),
+            ("ann", "get /api/v1", true),
+            ("ann", "get /metrics", false),
+            ("system:serviceaccount:ns:app", "get pods ns/p", true),
+            ("system:serviceaccount:other:app", "get pods ns/p", false),
+            ("bob", "get pods ns/p", false),
+        ] {
             let user = UserInfo::new(user, ["system:authenticated"]);
-            let decision = policy().decide(&user, &wants(request));
-            assert_eq!(matches!(decision, Decision::Allow(_)), expect, "{} {request}: {decision:?}", user.name);
-        };
-        check("ann", "get pods ns/p", true);
-        check("ann", "get pods/log ns/p", true);
-        check("ann", "get pods/exec ns/p", false);
-        check("ann", "delete pods ns/p", false);
-        check("ann", "get pods other/p", false);
-        check("ann", "get pods", false);
-        check("ann", "update apps:deployments/scale ns/d", true);
-        check("ann", "update apps:deployments ns/d", false);
-        check("ann", "get secrets ns/s", true);
-        check("ann", "get secrets ns/t", false);
-        check("ann", "get /healthz", true);
-        check("ann", "get /api/v1", true);
-        check("ann", "get /metrics", false);
-        check("system:serviceaccount:ns:app", "get pods ns/p", true);
-        check("system:serviceaccount:other:app", "get pods ns/p", false);
-        check("bob", "get pods ns/p", false);
+            let decision = policy().decide(&user, &attributes(request));
+            assert_eq!(matches!(decision, Decision::Allow(_)), expected, "{} {request}: {decision:?}", user.name);
+        }
     }
 
     #[test]
     fn subject_matches_only_its_user() {
-        let check = |subject: Value, user: &str, expect: bool| {
+        let group = "rbac.authorization.k8s.io";
+
+        for (subject, user, expected) in [
+            (json!({"kind": "User", "apiGroup": group, "name": "ann"}), "ann", true),
+            (json!({"kind": "User", "apiGroup": group, "name": "*"}), "ann", false),
+            (json!({"kind": "User", "apiGroup": "example.com", "name": "ann"}), "ann", false),
+            (json!({"kind": "Group", "apiGroup": group, "name": "devs"}), "ann", true),
+            (json!({"kind": "Group", "apiGroup": group, "name": "*"}), "ann", false),
+            (json!({"kind": "group", "apiGroup": group, "name": "devs"}), "ann", false),
+            (json!({"kind": "ServiceAccount", "name": "app"}), "system:serviceaccount:ns:app", true),
+            (
+                json!({"kind": "ServiceAccount", "apiGroup": group, "name": "app"}),
+                "system:serviceaccount:ns:app",
+                false,
+            ),
+            (json!({"kind": "ServiceAccount", "name": "*"}), "system:serviceaccount:ns:app", false),
+        ] {
             let mut policy = Policy::default();
             let all = json!({"rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]});
             policy.update(PolicyKind::Role, "", "all", Some(&all));
             let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "all"}, "subjects": [subject]});
             policy.update(PolicyKind::Binding, "ns", "b", Some(&binding));
-            let decision = policy.decide(&UserInfo::new(user, ["devs"]), &wants("get pods ns/p"));
-            assert_eq!(matches!(decision, Decision::Allow(_)), expect, "{subject} {user}");
-        };
-        let group = "rbac.authorization.k8s.io";
-        check(json!({"kind": "User", "apiGroup": group, "name": "ann"}), "ann", true);
-        check(json!({"kind": "User", "apiGroup": group, "name": "*"}), "ann", false);
-        check(json!({"kind": "User", "apiGroup": "example.com", "name": "ann"}), "ann", false);
-        check(json!({"kind": "Group", "apiGroup": group, "name": "devs"}), "ann", true);
-        check(json!({"kind": "Group", "apiGroup": group, "name": "*"}), "ann", false);
-        check(json!({"kind": "group", "apiGroup": group, "name": "devs"}), "ann", false);
-        check(json!({"kind": "ServiceAccount", "name": "app"}), "system:serviceaccount:ns:app", true);
-        check(
-            json!({"kind": "ServiceAccount", "apiGroup": group, "name": "app"}),
-            "system:serviceaccount:ns:app",
-            false,
-        );
-        check(json!({"kind": "ServiceAccount", "name": "*"}), "system:serviceaccount:ns:app", false);
+            let decision = policy.decide(&UserInfo::new(user, ["devs"]), &attributes("get pods ns/p"));
+
+            assert_eq!(matches!(decision, Decision::Allow(_)), expected, "{subject} {user}");
+        }
     }
 
     #[test]
@@ -563,35 +569,38 @@ mod tests {
             resource_names: vec!["s".into()],
             ..Default::default()
         };
-        for (request, expect) in [
+
+        for (request, expected) in [
             ("get secrets ns/s", true),
             ("create secrets ns/", false),
             ("deletecollection secrets ns/", false),
             ("list secrets ns/", false),
         ] {
-            assert_eq!(named.allows(&wants(request)), expect, "{request}");
+            assert_eq!(named.allows(&attributes(request)), expected, "{request}");
         }
     }
 
     #[test]
     fn reports_uncovered_permissions() {
         let rule = |text: &str| {
-            let a = wants(text);
+            let parsed = attributes(text);
             Rule {
-                verbs: a.verb.split(',').map(String::from).collect(),
-                api_groups: vec![a.group.clone()],
-                resources: vec![a.combined_resource()],
+                verbs: parsed.verb.split(',').map(String::from).collect(),
+                api_groups: vec![parsed.group.clone()],
+                resources: vec![parsed.combined_resource()],
                 ..Default::default()
             }
         };
+
         let owned = [rule("get,list pods")];
         assert_eq!(uncovered(&owned, &[rule("get pods")]), Ok(vec![]));
+
         let missing = uncovered(&owned, &[rule("get,delete pods"), rule("get,list secrets")]).unwrap();
         let user = UserInfo::new("alice", ["devs", "system:authenticated"]);
-        let expect = "user \"alice\" (groups=[\"devs\" \"system:authenticated\"]) is attempting to grant RBAC permissions not \
+        let expected = "user \"alice\" (groups=[\"devs\" \"system:authenticated\"]) is attempting to grant RBAC permissions not \
                       currently held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\"]}\n\
                       {APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"list\"]}";
-        assert_eq!(escalation_message(&user, &missing), expect);
+        assert_eq!(escalation_message(&user, &missing), expected);
     }
 
     /// Three lists of a thousand entries expand to a billion permissions.
@@ -600,9 +609,10 @@ mod tests {
         let words = |letter: char| (0..1000).map(|n| format!("{letter}{n}")).collect::<Vec<_>>();
         let huge = Rule { verbs: words('v'), api_groups: words('g'), resources: words('r'), ..Default::default() };
         assert_eq!(uncovered(&[], std::slice::from_ref(&huge)), Err(TooManyPermissions));
+
         let all = || vec!["*".to_string()];
-        let master = Rule { verbs: all(), api_groups: all(), resources: all(), ..Default::default() };
-        assert_eq!(uncovered(&[master], &[huge]), Ok(vec![]));
+        let admin = Rule { verbs: all(), api_groups: all(), resources: all(), ..Default::default() };
+        assert_eq!(uncovered(&[admin], &[huge]), Ok(vec![]));
     }
 
     /// A role that is bound many times is listed once, and the list is bounded.
@@ -610,6 +620,7 @@ mod tests {
     fn rule_listing_is_bounded() {
         let mut policy = Policy::default();
         let long = "p".repeat(1000);
+
         for role in ["one", "two"] {
             let rules = json!({"rules": [{"apiGroups": [""], "resources": [long], "verbs": ["get"]}]});
             policy.update(PolicyKind::Role, "ns", role, Some(&rules));
@@ -619,13 +630,12 @@ mod tests {
                 policy.update(PolicyKind::Binding, "ns", &format!("{role}{n}"), Some(&ann));
             }
         }
+
         let ann = UserInfo::new("ann", []);
-        let check = |bytes_max: usize, rules: usize, problems: usize| {
+
+        for (bytes_max, rules, problems) in [(usize::MAX, 2, 0), (2000, 1, 1), (100, 0, 1)] {
             let found = policy.first_rules_for(&ann, "ns", bytes_max);
             assert_eq!((found.0.len(), found.1.len()), (rules, problems), "{bytes_max}");
-        };
-        check(usize::MAX, 2, 0);
-        check(2000, 1, 1);
-        check(100, 0, 1);
+        }
     }
 }

@@ -75,14 +75,15 @@ mod tests {
 
     #[test]
     fn options_round_trip_through_query() {
-        let check = |kind: &str, query: &str, expect: Value| {
+        let check = |kind: &str, query: &str, expected: Value| {
             let mut query = Query::parse(query);
             let mut found = options(kind, &query);
             set_options(kind, &mut query, &found);
-            assert_eq!(options(kind, &query), found, "it is the same again");
+            assert_eq!(options(kind, &query), found, "the options survive a round trip");
             found.as_object_mut().expect("an object").retain(|key, _| !matches!(key.as_str(), "kind" | "apiVersion"));
-            assert_eq!(found, expect);
+            assert_eq!(found, expected);
         };
+
         check(
             "PodExecOptions",
             "command=sh&command=-c&command=a%26b&stdin=true&tty=false&container=main",

@@ -334,37 +334,40 @@ mod tests {
     use super::*;
     use crate::components::auth::oidc::config::OidcOptions;
 
-    fn rules(more: Value) -> Result<ClaimRules, String> {
+    fn rules(overrides: Value) -> Result<ClaimRules, String> {
         let mut config = json!({
             "issuer": {"url": "https://a.example", "audiences": ["skiff"]},
             "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}, "groups": {"claim": "groups", "prefix": ""}},
         });
-        for (key, value) in more.as_object().into_iter().flatten() {
+        for (key, value) in overrides.as_object().into_iter().flatten() {
             config[key] = value.clone();
         }
-        let read: JwtAuthenticator = skiff_json::from_value(config).map_err(|error| error.to_string())?;
+        let authenticator: JwtAuthenticator = skiff_json::from_value(config).map_err(|error| error.to_string())?;
         let mut problems = Vec::new();
-        let rules = ClaimRules::read(&read, "jwt[0]", &mut problems);
+        let rules = ClaimRules::read(&authenticator, "jwt[0]", &mut problems);
         crate::components::config_file::fail_on_problems(&problems).map(|()| rules)
     }
 
     #[test]
     fn claims_become_users() {
-        let check = |more: Value, change: Value, expect: Result<(&str, &[&str]), &str>| {
+        let check = |overrides: Value, change: Value, expected: Result<(&str, &[&str]), &str>| {
             let mut claims = json!({"iss": "https://a.example", "aud": ["x", "skiff"], "exp": 100, "sub": "ann", "groups": ["devs"], "email": "a@b"});
             change.as_object().into_iter().flatten().for_each(|(key, value)| claims[key] = value.clone());
-            let found = rules(more).unwrap().user(&claims, 50);
-            match expect {
+            let found = rules(overrides).unwrap().user(&claims, 50);
+            match expected {
                 Ok((name, groups)) => {
-                    let user = found.unwrap_or_else(|why| panic!("{change}: {why}"));
+                    let user = found.unwrap_or_else(|message| panic!("{change}: {message}"));
                     assert_eq!(
                         (user.name.as_str(), user.groups),
                         (name, groups.iter().map(|g| g.to_string()).collect())
                     );
                 }
-                Err(part) => assert!(found.as_ref().is_err_and(|why| why.contains(part)), "{change}: {found:?}"),
+                Err(part) => {
+                    assert!(found.as_ref().is_err_and(|message| message.contains(part)), "{change}: {found:?}")
+                }
             }
         };
+
         let plain = json!({});
         check(plain.clone(), plain.clone(), Ok(("a:ann", &["devs", "system:authenticated"])));
         check(plain.clone(), json!({"groups": "ops"}), Ok(("a:ann", &["ops", "system:authenticated"])));
@@ -377,22 +380,25 @@ mod tests {
         check(plain.clone(), json!({"sub": 7}), Err("not a string"));
         check(plain.clone(), json!({"sub": ""}), Err("must be a non-empty string"));
         check(plain.clone(), json!({"groups": [1]}), Err("not a list of strings"));
+
         let mail = json!({"claimMappings": {"username": {"claim": "email", "prefix": ""}}});
         check(mail.clone(), plain.clone(), Ok(("a@b", &["system:authenticated"])));
         check(mail.clone(), json!({"email_verified": true}), Ok(("a@b", &["system:authenticated"])));
         check(mail.clone(), json!({"email_verified": false}), Err("email not verified"));
         check(mail, json!({"email_verified": "true"}), Err("email not verified"));
+
         let required = json!({"claimValidationRules": [{"claim": "hd", "requiredValue": "example.com"}]});
         check(required.clone(), plain.clone(), Err("required claim hd not present"));
         check(required.clone(), json!({"hd": "other"}), Err("does not match"));
         check(required, json!({"hd": "example.com"}), Ok(("a:ann", &["devs", "system:authenticated"])));
-        let ruled = json!({
+
+        let with_expressions = json!({
             "claimValidationRules": [{"expression": "claims.exp - 20 > 0", "message": "too short"}],
             "userValidationRules": [{"expression": "!user.username.startsWith('system:')", "message": "reserved"}],
             "claimMappings": {"username": {"expression": "claims.sub"}, "groups": {"expression": "claims.groups.map(g, 't-' + g)"}},
         });
-        check(ruled.clone(), plain, Ok(("ann", &["t-devs", "system:authenticated"])));
-        check(ruled, json!({"sub": "system:admin"}), Err("reserved"));
+        check(with_expressions.clone(), plain, Ok(("ann", &["t-devs", "system:authenticated"])));
+        check(with_expressions, json!({"sub": "system:admin"}), Err("reserved"));
     }
 
     #[test]
@@ -403,6 +409,7 @@ mod tests {
         }});
         let claims = json!({"aud": "skiff", "exp": 100, "sub": "ann", "oid": "7", "team": ["a", ""]});
         let user = rules(mappings).unwrap().user(&claims, 50).unwrap();
+
         assert_eq!(
             (user.uid.as_str(), user.extra),
             ("7", [("example.org/team".to_string(), vec!["a".to_string()])].into())
@@ -411,39 +418,36 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_field() {
-        let check = |more: Value, expect: &str| {
-            let why = rules(more).err().unwrap_or_default();
-            assert!(why.contains(expect), "{expect}: {why}");
-        };
-        check(
-            json!({"issuer": {"url": "http://a", "audiences": ["x"]}}),
-            "jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https",
-        );
-        check(json!({"issuer": {"url": "https://a"}}), "jwt[0].issuer.audiences: Required value");
-        check(json!({"issuer": {"url": "https://a", "audiences": ["x", "y"]}}), "jwt[0].issuer.audienceMatchPolicy");
-        check(json!({"claimMappings": {}}), "jwt[0].claimMappings.username: Required value");
-        check(
-            json!({"claimMappings": {"username": {"claim": "sub"}}}),
-            "jwt[0].claimMappings.username.prefix: Required value",
-        );
-        check(
-            json!({"claimMappings": {"username": {"expression": "claims.email"}}}),
-            "claims.email_verified must be used",
-        );
-        check(
-            json!({"claimValidationRules": [{"expression": "claims."}]}),
-            "jwt[0].claimValidationRules[0].expression",
-        );
-        check(
-            json!({"userValidationRules": [{"expression": "user.username"}]}),
-            "must evaluate to bool but got string",
-        );
-        check(json!({"claimsMappings": {}}), "unknown field `claimsMappings`");
+        for (overrides, expected) in [
+            (
+                json!({"issuer": {"url": "http://a", "audiences": ["x"]}}),
+                "jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https",
+            ),
+            (json!({"issuer": {"url": "https://a"}}), "jwt[0].issuer.audiences: Required value"),
+            (json!({"issuer": {"url": "https://a", "audiences": ["x", "y"]}}), "jwt[0].issuer.audienceMatchPolicy"),
+            (json!({"claimMappings": {}}), "jwt[0].claimMappings.username: Required value"),
+            (
+                json!({"claimMappings": {"username": {"claim": "sub"}}}),
+                "jwt[0].claimMappings.username.prefix: Required value",
+            ),
+            (
+                json!({"claimMappings": {"username": {"expression": "claims.email"}}}),
+                "claims.email_verified must be used",
+            ),
+            (json!({"claimValidationRules": [{"expression": "claims."}]}), "jwt[0].claimValidationRules[0].expression"),
+            (json!({"userValidationRules": [{"expression": "user.username"}]}), "must evaluate to bool but got string"),
+            (json!({"claimsMappings": {}}), "unknown field `claimsMappings`"),
+        ] {
+            let message = rules(overrides).err().unwrap_or_default();
+            assert!(message.contains(expected), "{expected}: {message}");
+        }
     }
 
     #[test]
     fn flags_match_equivalent_configuration() {
-        let check = |claim: &str, prefix: &str, expect: &str| {
+        for (claim, prefix, expected) in
+            [("", "", "https://a#ann"), ("sub", "-", "ann"), ("email", "", "a@b"), ("email", "x:", "x:a@b")]
+        {
             let options = OidcOptions {
                 issuer_url: "https://a".into(),
                 client_id: "skiff".into(),
@@ -453,11 +457,8 @@ mod tests {
             };
             let rules = ClaimRules::read(&options.authenticator(String::new()), "oidc", &mut Vec::new());
             let claims = json!({"aud": "skiff", "exp": 100, "sub": "ann", "email": "a@b"});
-            assert_eq!(rules.user(&claims, 50).unwrap().name, expect, "{claim} {prefix}");
-        };
-        check("", "", "https://a#ann");
-        check("sub", "-", "ann");
-        check("email", "", "a@b");
-        check("email", "x:", "x:a@b");
+
+            assert_eq!(rules.user(&claims, 50).unwrap().name, expected, "{claim} {prefix}");
+        }
     }
 }

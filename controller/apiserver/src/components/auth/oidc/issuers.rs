@@ -156,16 +156,18 @@ mod tests {
 
     #[test]
     fn validates_entire_configuration() {
-        let check = |text: &str, expect: &str| {
+        let check = |text: &str, expected: &str| {
             let text = format!("apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n{text}");
-            let why = IssuerSettings::parse(&text, "https://own").err().unwrap_or_default();
-            assert!(if expect.is_empty() { why.is_empty() } else { why.contains(expect) }, "{text}: {why}");
+            let error = IssuerSettings::parse(&text, "https://own").err().unwrap_or_default();
+            assert!(if expected.is_empty() { error.is_empty() } else { error.contains(expected) }, "{text}: {error}");
         };
+
         let issuer = |url: &str| {
             format!(
                 "- issuer: {{url: {url}, audiences: [a]}}\n  claimMappings: {{username: {{claim: sub, prefix: ''}}}}\n"
             )
         };
+
         check("", "");
         check(&format!("jwt:\n{}", issuer("https://a")), "");
         check(&format!("jwt:\n{}{}", issuer("https://a"), issuer("https://a")), "jwt[1].issuer.url: Duplicate value");

@@ -177,29 +177,34 @@ mod tests {
 
     #[test]
     fn verifies_signature_against_key_set() {
-        let (signer, other) = (TokenSigner::generate("https://a"), TokenSigner::generate("https://a"));
+        let signer = TokenSigner::generate("https://a");
+        let other = TokenSigner::generate("https://a");
         let set = KeySet::read(signer.key_set().to_string().as_bytes()).unwrap();
-        let check = |text: &str, expect: Option<Verdict>| {
-            assert_eq!(Token::read(text).map(|token| set.verify(&token)), expect, "{text}");
+        let check = |text: &str, expected: Option<Verdict>| {
+            assert_eq!(Token::read(text).map(|token| set.verify(&token)), expected, "{text}");
         };
         let text = signer.sign(&json!({"iss": "https://a", "sub": "ann"}));
+
         check(&text, Some(Verdict::Signed));
         assert_eq!(Token::read(&text).unwrap().issuer(), "https://a");
         check(&other.sign(&json!({})), Some(Verdict::UnknownKey));
+
         let parts: Vec<&str> = text.split('.').collect();
-        let with = |header: Value, payload: &str, signature: &str| {
+        let forge = |header: Value, payload: &str, signature: &str| {
             format!("{}.{payload}.{signature}", B64.encode(header.to_string()))
         };
         let kid = signer.key_set()["keys"][0]["kid"].clone();
-        check(&with(json!({"alg": "none"}), parts[1], ""), Some(Verdict::Forged));
-        check(&with(json!({"alg": "HS256", "kid": kid}), parts[1], parts[2]), Some(Verdict::Forged));
-        check(&with(json!({"alg": "RS256", "kid": kid}), parts[1], parts[2]), Some(Verdict::Forged));
-        check(&with(json!({"alg": "ES256", "kid": kid}), &B64.encode("{}"), parts[2]), Some(Verdict::Forged));
-        check(&with(json!({"alg": "ES256", "crit": ["x"]}), parts[1], parts[2]), None);
+        check(&forge(json!({"alg": "none"}), parts[1], ""), Some(Verdict::Forged));
+        check(&forge(json!({"alg": "HS256", "kid": kid}), parts[1], parts[2]), Some(Verdict::Forged));
+        check(&forge(json!({"alg": "RS256", "kid": kid}), parts[1], parts[2]), Some(Verdict::Forged));
+        check(&forge(json!({"alg": "ES256", "kid": kid}), &B64.encode("{}"), parts[2]), Some(Verdict::Forged));
+        check(&forge(json!({"alg": "ES256", "crit": ["x"]}), parts[1], parts[2]), None);
         check("a.b", None);
         check("abcdef.0123456789abcdef", None);
-        for odd in ["", "[]", "{\"keys\": [{\"kty\": \"oct\", \"k\": \"AA\"}]}", "{\"keys\": [{\"kty\": \"RSA\"}]}"] {
-            assert!(KeySet::read(odd.as_bytes()).is_err(), "{odd}");
+
+        for invalid in ["", "[]", "{\"keys\": [{\"kty\": \"oct\", \"k\": \"AA\"}]}", "{\"keys\": [{\"kty\": \"RSA\"}]}"]
+        {
+            assert!(KeySet::read(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }
 
@@ -208,6 +213,7 @@ mod tests {
     fn verifies_rsa_signature_from_openssl() {
         let n = "mi5Tsqn3e5AzSgyH_r0q7NbZBt9xERiHtC14yR0mTMa6o59JBUghT7U_DRXtNGOblNJMEEpJa6Gn7FwDwV3PgAhEdhB7GQVbz_5ISSgq1wLSzTP3sS0O2nhR7Baccq2o7L2KqHlug8RQm-oGElPRsti0JGZ34QL3IBB4Lp2XkfUUSMKFbvJF6RtOr80hVLYqr44oPOsOiVC7y_ExaUVJ3U0_Jdu2KqncxvUIPCgm0XtAVzUN6xqObm1dheS9I-1MQJv1vnhmbsb5VnirXLas4yp3UtaDdy6wddHj81rQZAWueUB_kFhKHbpYE_MQB75EIAls62GDli-nQ5mlFQ7Mew";
         let set = KeySet::read(json!({"keys": [{"kty": "RSA", "e": "AQAB", "n": n}]}).to_string().as_bytes()).unwrap();
+
         for (signed, signature) in [
             (
                 "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhbm4ifQ",
