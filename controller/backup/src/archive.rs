@@ -251,10 +251,12 @@ mod tests {
         let sizes = [0, PART_BYTES as usize, data.len()];
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, &Manifest::default()).unwrap();
+
         for size in sizes {
             let tail = writer.add_stream(&format!("v/{size}"), &data[..size]).unwrap().unwrap();
             assert_eq!(tail, data[size.saturating_sub(TAIL_BYTES)..size]);
         }
+
         writer.finish(&Ok(Summary::default())).unwrap();
         read(&bytes[..], &Identities::default(), &dir, |_| true).unwrap();
         sizes.iter().for_each(|size| assert!(std::fs::read(dir.join(format!("v/{size}"))).unwrap() == data[..*size]));
@@ -262,19 +264,22 @@ mod tests {
 
     #[test]
     fn every_truncation_and_changed_byte_is_detected() {
-        let (bytes, none) = (archive(FORMAT, Ok(Summary::default())), Identities::default());
-        assert_eq!(check(&bytes, &none), Ok(()));
-        (0..bytes.len()).for_each(|length| assert!(check(&bytes[..length], &none).is_err(), "{length} bytes"));
+        let bytes = archive(FORMAT, Ok(Summary::default()));
+        let no_identities = Identities::default();
+        assert_eq!(check(&bytes, &no_identities), Ok(()));
+
+        (0..bytes.len()).for_each(|length| assert!(check(&bytes[..length], &no_identities).is_err(), "{length} bytes"));
         let content = |bytes: &[u8]| {
             let mut content = Vec::new();
             GzDecoder::new(bytes).read_to_end(&mut content).map(|_| content).unwrap()
         };
+
         // The first ten bytes are gzip's header, which holds no data.
-        for at in 10..bytes.len() {
+        for offset in 10..bytes.len() {
             let mut changed = bytes.clone();
-            changed[at] ^= 0xff;
+            changed[offset] ^= 0xff;
             // In a run of zeros, a match at another distance encodes the same content.
-            assert!(check(&changed, &none).is_err() || content(&changed) == content(&bytes), "byte {at}");
+            assert!(check(&changed, &no_identities).is_err() || content(&changed) == content(&bytes), "byte {offset}");
         }
     }
 
@@ -282,22 +287,25 @@ mod tests {
     fn errors_name_the_cause() {
         let (secret, public) = generate_identity();
         let right = Identities::parse(&format!("\u{feff}{}", secret.replace('\n', "\r\n"))).unwrap();
-        let (wrong, none) = (Identities::parse(&generate_identity().0).unwrap(), Identities::default());
+        let wrong = Identities::parse(&generate_identity().0).unwrap();
+        let no_identities = Identities::default();
         let mut encrypted = Vec::new();
         let write = |out: &mut dyn Write| Ok(out.write_all(&archive(FORMAT, Ok(Summary::default())))?);
+
         encrypt(&mut encrypted, &[public.parse().unwrap()], write).unwrap();
         assert_eq!(check(&encrypted, &right), Ok(()));
-        for (bytes, identities, expect) in [
-            (&encrypted[..], &none, "--identity"),
+
+        for (bytes, identities, expected) in [
+            (&encrypted[..], &no_identities, "--identity"),
             (&encrypted, &wrong, "another key"),
             (&encrypted[..encrypted.len() - 1], &right, "truncated or corrupt"),
             (&encrypted[..60], &right, "truncated or corrupt"),
-            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 4"),
-            (&archive(FORMAT, Err(anyhow!("disk failed"))), &none, "disk failed"),
-            (b"apiVersion: v1", &none, "not a Skiff backup"),
+            (&archive(FORMAT + 1, Ok(Summary::default())), &no_identities, "has format 4"),
+            (&archive(FORMAT, Err(anyhow!("disk failed"))), &no_identities, "disk failed"),
+            (b"apiVersion: v1", &no_identities, "not a Skiff backup"),
         ] {
             let error = check(bytes, identities).unwrap_err();
-            assert!(error.contains(expect), "{expect}: {error}");
+            assert!(error.contains(expected), "{expected}: {error}");
         }
     }
 

@@ -61,7 +61,7 @@ mod tests {
 
         for (case, last, started, next, deadline) in [
             ("a new server", None, 0, 10, 70),
-            ("a running one", Some(100), 0, 460, 520),
+            ("a running server", Some(100), 0, 460, 520),
             ("a restart", Some(100), 200, 460, 520),
             ("a long power-off", Some(100), 9000, 460, 9060),
         ] {

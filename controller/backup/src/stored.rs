@@ -206,13 +206,18 @@ mod tests {
         let others =
             [Series::new("manual", "s1", 7), Series::new("scheduled", "s2", 7), Series::new("scheduled", "s1", 8)];
         let mut names: Vec<_> = [3, 1, 4, 2].map(|second| name(&series, second)).into();
+
         names.extend(others.iter().map(|other| name(other, 0)));
         names.extend(["notes.txt".into(), name(&series, 0) + ".keep"]);
         let stored = |name| Stored { location: format!("/b/{name}"), server: None, bytes: 1, modified: Timestamp::MIN };
-        let all: Vec<_> = names.iter().map(stored).collect();
-        let expired =
-            |latest| series.newest_first(&all, &name(&series, latest)).iter().skip(2).map(|one| one.name()).collect();
-        let check = |expired: Vec<&str>, expect: [i64; 2]| assert_eq!(expired, expect.map(|at| name(&series, at)));
+        let backups: Vec<_> = names.iter().map(stored).collect();
+
+        let expired = |latest| {
+            series.newest_first(&backups, &name(&series, latest)).iter().skip(2).map(|backup| backup.name()).collect()
+        };
+        let check =
+            |expired: Vec<&str>, expected: [i64; 2]| assert_eq!(expired, expected.map(|second| name(&series, second)));
+
         check(expired(4), [2, 1]);
         check(expired(1), [3, 2]);
     }

@@ -82,7 +82,13 @@ mod tests {
 
     #[test]
     fn pvc_cannot_select_secret_namespace() {
-        let check = |namespace: &str, name: &str, expect: Option<&str>| {
+        for (namespace, name, expected) in [
+            ("${pvc.namespace}", "${pv.name}-${pvc.name}-${pvc.annotations['a']}", Some("n/v-c-b")),
+            ("${pvc.name}", "s", None),
+            ("${pvc.annotations['a']}", "s", None),
+            ("n", "${pvc.annotations['up']}", None),
+            ("", "s", None),
+        ] {
             let parameters = Parameters {
                 all: secret_annotations("csi.storage.k8s.io/node-stage-secret", Some(&Key::new(namespace, name))),
                 created: ("pv", "v".into()),
@@ -90,13 +96,9 @@ mod tests {
                 annotations: StringMap::from([("a".into(), "b".into()), ("up".into(), "../x".into())]),
             };
             let found = parameters.secret("node-stage").ok().flatten().map(|key| key.to_string());
-            assert_eq!(found.as_deref(), expect, "{namespace} {name}");
+
+            assert_eq!(found.as_deref(), expected, "{namespace} {name}");
             assert!(parameters.of_driver().is_empty());
-        };
-        check("${pvc.namespace}", "${pv.name}-${pvc.name}-${pvc.annotations['a']}", Some("n/v-c-b"));
-        check("${pvc.name}", "s", None);
-        check("${pvc.annotations['a']}", "s", None);
-        check("n", "${pvc.annotations['up']}", None);
-        check("", "s", None);
+        }
     }
 }

@@ -116,12 +116,13 @@ mod tests {
     #[tokio::test]
     async fn only_called_node_can_open_stream() {
         let calls = std::sync::Arc::new(Calls::default());
-        let mut asked = calls.listen("a2");
+        let mut incoming = calls.listen("a2");
         let _other = calls.listen("a1");
         let caller = calls.clone();
         let opening =
             tokio::spawn(async move { caller.open("a2", pb::call::Kind::Logs(Default::default())).await.is_ok() });
-        let call = asked.recv().await.unwrap().unwrap();
+        let call = incoming.recv().await.unwrap().unwrap();
+
         assert!(calls.opened("a1", &call.id).is_none(), "another node's call");
         assert!(calls.opened("a2", "a2/0/0").is_none(), "an unknown call");
         assert!(calls.opened("a2", &call.id).is_some());

@@ -295,10 +295,11 @@ mod tests {
 
     #[test]
     fn timeout_adapts_to_interval_variance() {
-        let check = |intervals: &[u64], expect: u64| {
+        let check = |intervals: &[u64], expected: u64| {
             let limit = FailureDetector::default().limit(intervals.iter().map(|ms| Duration::from_millis(*ms)));
-            assert_eq!(limit.as_millis() as u64, expect, "{intervals:?}");
+            assert_eq!(limit.as_millis() as u64, expected, "{intervals:?}");
         };
+
         check(&[250; 20], 1000);
         check(&[250; 3], 2000);
         check(&[100, 900, 100, 900, 100, 900, 100, 900], 3000);
@@ -310,6 +311,7 @@ mod tests {
         let heartbeats = Heartbeats::new(FailureDetector::default());
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
+
         for ms in 0..=10_000u64 {
             if ms % 250 == 0 {
                 heartbeats.record("regular", 0, false, at(ms));
@@ -318,15 +320,17 @@ mod tests {
                 heartbeats.record("irregular", 0, false, at(ms));
             }
         }
-        let check = |ms: u64, expect| {
+
+        for (ms, expected) in [
+            (900, (HeartbeatStatus::Live, HeartbeatStatus::Live)),
+            (1100, (HeartbeatStatus::Lost, HeartbeatStatus::Late)),
+            (3100, (HeartbeatStatus::Lost, HeartbeatStatus::Lost)),
+            (5400, (HeartbeatStatus::Lost, HeartbeatStatus::Lost)),
+            (5700, (HeartbeatStatus::Lapsed, HeartbeatStatus::Lapsed)),
+        ] {
             let status = |name| heartbeats.evaluate(name, at(10_000 + ms));
-            assert_eq!((status("regular"), status("irregular")), expect, "{ms} ms");
-        };
-        check(900, (HeartbeatStatus::Live, HeartbeatStatus::Live));
-        check(1100, (HeartbeatStatus::Lost, HeartbeatStatus::Late));
-        check(3100, (HeartbeatStatus::Lost, HeartbeatStatus::Lost));
-        check(5400, (HeartbeatStatus::Lost, HeartbeatStatus::Lost));
-        check(5700, (HeartbeatStatus::Lapsed, HeartbeatStatus::Lapsed));
+            assert_eq!((status("regular"), status("irregular")), expected, "{ms} ms");
+        }
     }
 
     #[test]
@@ -334,13 +338,16 @@ mod tests {
         let heartbeats = Heartbeats::new(FailureDetector::default());
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
+
         for i in 0..20 {
             heartbeats.record("n1", i, false, at(i * 250));
         }
-        let lost = |ms| heartbeats.evaluate("n1", at(ms)) == HeartbeatStatus::Lost;
-        assert!(!lost(5000) && lost(6000));
+        let is_lost = |ms| heartbeats.evaluate("n1", at(ms)) == HeartbeatStatus::Lost;
+
+        assert!(!is_lost(5000) && is_lost(6000));
         heartbeats.reset_baseline(at(6000));
-        assert!(!lost(6500) && lost(7100));
+        assert!(!is_lost(6500) && is_lost(7100));
+
         let applied = |name, ms| heartbeats.least_applied([name].into_iter(), at(ms));
         assert_eq!(applied("n1", 5000), 19);
         assert_eq!(applied("n1", 9000), u64::MAX, "an unreachable node blocks nothing");
@@ -352,10 +359,11 @@ mod tests {
     fn a_restarting_node_is_not_lost() {
         let heartbeats = Heartbeats::new(FailureDetector::default());
         let start = Instant::now();
-        let check = |name: &str, seconds: u64, expect| {
+        let check = |name: &str, seconds: u64, expected| {
             let status = heartbeats.evaluate(name, start + Duration::from_secs(seconds));
-            assert_eq!(status, expect, "{name} after {seconds} s");
+            assert_eq!(status, expected, "{name} after {seconds} s");
         };
+
         heartbeats.record("stopped", 0, true, start);
         heartbeats.record("crashed", 0, false, start);
         check("crashed", 4, HeartbeatStatus::Lost);
@@ -364,6 +372,7 @@ mod tests {
         check("joining", 100, HeartbeatStatus::Live);
         check("joining", 109, HeartbeatStatus::Live);
         check("joining", 111, HeartbeatStatus::Lapsed);
+
         heartbeats.record("stopped", 0, false, start + Duration::from_secs(1));
         check("stopped", 5, HeartbeatStatus::Lost);
     }
@@ -371,16 +380,14 @@ mod tests {
     #[test]
     fn many_nodes_beat_less_often() {
         let heartbeats = Heartbeats::new(FailureDetector::default());
-        let check = |nodes: usize, expect_ms: u128| {
+        for (nodes, expected_ms) in
+            [(1, 250), (LARGE_CLUSTER_NODES - 1, 250), (LARGE_CLUSTER_NODES, 500), (HUGE_CLUSTER_NODES, 750)]
+        {
             for n in 0..nodes {
                 heartbeats.record(&n.to_string(), 0, false, Instant::now());
             }
-            assert_eq!(heartbeats.interval().as_millis(), expect_ms, "{nodes}");
-        };
-        check(1, 250);
-        check(LARGE_CLUSTER_NODES - 1, 250);
-        check(LARGE_CLUSTER_NODES, 500);
-        check(HUGE_CLUSTER_NODES, 750);
+            assert_eq!(heartbeats.interval().as_millis(), expected_ms, "{nodes}");
+        }
     }
 
     #[test]

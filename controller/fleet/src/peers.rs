@@ -23,15 +23,14 @@ mod tests {
 
     #[test]
     fn unhealthy_node_is_not_a_witness() {
-        let check = |ready: &str, reason: &str, expect: bool| {
+        for (ready, reason, expected) in
+            [("True", PEERS_REACHABLE, true), ("Unknown", PEERS_REACHABLE, false), ("True", "Undecided", false)]
+        {
             let conditions = json!([{"type": "Ready", "status": ready}, {"type": NETWORK_CONDITION, "status": "False", "reason": reason}]);
             assert_eq!(
                 is_witness(&skiff_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()),
-                expect
+                expected
             );
-        };
-        check("True", PEERS_REACHABLE, true);
-        check("Unknown", PEERS_REACHABLE, false);
-        check("True", "Undecided", false);
+        }
     }
 }

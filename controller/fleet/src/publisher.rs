@@ -277,22 +277,25 @@ mod tests {
 
     #[test]
     fn broadcasts_are_rate_limited_after_the_first() {
-        let (begun, mut limiter) = (Instant::now(), BroadcastLimiter::default());
-        let mut check = |at_ms: u64, changed: bool, expect: bool| {
+        let start = Instant::now();
+        let mut limiter = BroadcastLimiter::default();
+
+        for (at_ms, changed, expected) in [
+            (0, false, false),
+            (0, true, true),
+            (10, true, false),
+            (20, false, false),
+            // No new change, but a broadcast is pending.
+            (40, false, true),
+            (100, false, false),
+            (101, true, true),
+        ] {
             assert_eq!(
-                limiter.should_broadcast(changed, 1000, begun + Duration::from_millis(at_ms)),
-                expect,
+                limiter.should_broadcast(changed, 1000, start + Duration::from_millis(at_ms)),
+                expected,
                 "{at_ms}"
             );
-        };
-        check(0, false, false);
-        check(0, true, true);
-        check(10, true, false);
-        check(20, false, false);
-        // No new change, but a broadcast is pending.
-        check(40, false, true);
-        check(100, false, false);
-        check(101, true, true);
+        }
     }
 
     #[test]

@@ -79,20 +79,24 @@ mod tests {
     #[test]
     fn returning_node_must_catch_up_before_renewal() {
         let renewals = Renewals::default();
-        let check = |what: &str, marked: bool, revision: u64, expect: Option<u64>| {
-            assert_eq!(renewals.renew("n", 2, marked, revision), expect, "{what}");
+        let check = |case: &str, marked: bool, revision: u64, expected: Option<u64>| {
+            assert_eq!(renewals.renew("n", 2, marked, revision), expected, "{case}");
         };
+
         check("another server leads", false, 90, None);
         renewals.lead(1, 40);
         check("in another term", false, 90, None);
+
         renewals.lead(2, 50);
         check("never lost", false, 90, Some(50));
         renewals.set_liveness("n", true);
         check("lost", false, 91, None);
+
         renewals.set_liveness("n", false);
         check("heartbeat received, but its pods may be moving elsewhere", true, 92, None);
-        check("nothing is moved any more", false, 93, Some(93));
-        check("it stays so", false, 99, Some(93));
+        check("no pods are moving", false, 93, Some(93));
+        check("the required revision does not advance", false, 99, Some(93));
+
         renewals.set_liveness("n", false);
         check("heartbeats continue", true, 99, Some(93));
         renewals.set_liveness("n", true);

@@ -40,6 +40,7 @@ mod tests {
         let status = |uid: &str| Message::PodStatus(pb::PodStatus { uid: uid.into(), ..Default::default() });
         let gone = |uid: &str| Message::PodGone(pb::PodGone { uid: uid.into(), ..Default::default() });
         let node = || Message::NodeStatus(pb::NodeStatus::default());
+
         assert_eq!(
             stages(vec![status("a"), status("b"), gone("a"), node(), gone("b")]),
             [vec![vec![status("a"), gone("a")], vec![status("b")]], vec![vec![node()]], vec![vec![gone("b")]]]

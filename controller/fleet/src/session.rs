@@ -303,7 +303,7 @@ mod tests {
     /// nothing while the cluster is idle.
     #[tokio::test]
     async fn agent_receives_own_changes_and_progress() {
-        let (view, publisher, news) = SharedView::new();
+        let (view, publisher, changes) = SharedView::new();
         let publisher = Arc::new(publisher);
         let feed = async |batch: Vec<FeedEvent>| {
             let guard = |_: &Key, work: &mut dyn FnMut()| {
@@ -312,15 +312,21 @@ mod tests {
             };
             skiff_view::follow(futures_util::stream::iter(batch), publisher.clone(), guard).await;
         };
+
         let fleet_publisher = Publisher::new(Arc::new(|_| Some(b"{}".to_vec())));
-        let keeping =
-            fleet_publisher.clone().run(view, news.subscribe(), Arc::new(Heartbeats::new(FailureDetector::default())));
-        let keeping = tokio::spawn(keeping);
+        let publisher_task = fleet_publisher.clone().run(
+            view,
+            changes.subscribe(),
+            Arc::new(Heartbeats::new(FailureDetector::default())),
+        );
+        let publisher_task = tokio::spawn(publisher_task);
+
         feed(vec![FeedEvent::Reset, object("nodes", "n1", 4), FeedEvent::Reached(4)]).await;
         catch_up(&fleet_publisher, 4).await.unwrap();
-        let (send, mut heard) = mpsc::channel(8);
+        let (send, mut receiver) = mpsc::channel(8);
         let (_welcome, welcomes) = watch::channel(Welcome::default());
-        let telling = tokio::spawn(async move {
+
+        let sender_task = tokio::spawn(async move {
             send_updates(
                 &fleet_publisher,
                 &Heartbeats::new(FailureDetector::default()),
@@ -332,8 +338,9 @@ mod tests {
             )
             .await
         });
+
         let mut next = async || {
-            let message = skiff_test_support::soon(heard.recv()).await.unwrap().unwrap();
+            let message = skiff_test_support::soon(receiver.recv()).await.unwrap().unwrap();
             match message.message.unwrap() {
                 pb::to_agent::Message::Objects(update) => {
                     let update = object_updates::Reassembler::default().push(update).unwrap().unwrap();
@@ -344,19 +351,23 @@ mod tests {
                 pb::to_agent::Message::Token(_) => "a token".into(),
             }
         };
+
         assert_eq!(next().await, "welcome 10.42.0.0/24");
         assert_eq!(next().await, "4 n1 whole=true");
-        let begun = Instant::now();
+
+        let start = Instant::now();
         feed(vec![object("nodes", "n2", 5), FeedEvent::Reached(5)]).await;
         assert_eq!(next().await, "5 n2 whole=false");
+
         feed(vec![object("namespaces", "other", 6), FeedEvent::Reached(6)]).await;
         assert_eq!(next().await, "6  whole=false");
-        assert!(begun.elapsed() >= PROGRESS_INTERVAL, "not at each revision");
+        assert!(start.elapsed() >= PROGRESS_INTERVAL, "not at each revision");
         assert!(
             tokio::time::timeout(PROGRESS_INTERVAL * 2, next()).await.is_err(),
             "no update is sent without a change"
         );
-        telling.abort();
-        keeping.abort();
+
+        sender_task.abort();
+        publisher_task.abort();
     }
 }

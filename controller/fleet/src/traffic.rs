@@ -94,22 +94,26 @@ mod tests {
     /// Each sample is (arrival, the node's time, responses, errors). The result is the first four buckets.
     #[test]
     fn counts_become_buckets() {
-        let check = |samples: &[(i64, u64, u64, u64)], expect: [[f64; 2]; 4]| {
-            let (traffic, mut cursor) = (Traffic::new(0), Cursor::default());
+        let check = |samples: &[(i64, u64, u64, u64)], expected: [[f64; 2]; 4]| {
+            let traffic = Traffic::new(0);
+            let mut cursor = Cursor::default();
             for &(now_ms, at_ms, total, errors) in samples {
                 traffic.record(&mut cursor, pb::Responses { at_ms, total, errors }, now_ms);
             }
-            assert_eq!([0, 250, 500, 750].map(|ms| traffic.sum(ms, ms + BUCKET_MS)), expect, "{samples:?}");
+            assert_eq!([0, 250, 500, 750].map(|ms| traffic.sum(ms, ms + BUCKET_MS)), expected, "{samples:?}");
         };
-        let none = [0.0; 2];
+
+        let empty = [0.0; 2];
+
         // The first sample is only a baseline.
-        check(&[(0, 7, 900, 9)], [none; 4]);
+        check(&[(0, 7, 900, 9)], [empty; 4]);
         check(&[(0, 0, 0, 0), (1000, 1000, 40, 4)], [[10.0, 1.0]; 4]);
+
         // Late and repeated samples do not distort a steady rate.
         let jittery = [(0, 0, 0, 0), (490, 250, 10, 0), (510, 500, 20, 0), (700, 500, 20, 0), (1200, 1000, 40, 0)];
         check(&jittery, [[10.0, 0.0]; 4]);
-        check(&[(0, 0, 500, 5), (250, 250, 8, 1)], [[8.0, 1.0], none, none, none]);
-        check(&[(0, 0, 0, 0), (1000, u64::MAX, u64::MAX, 0)], [none; 4]);
-        check(&[(0, 0, 0, 0), (250, 250, 8, 0), (700_000, 500, 9, 0)], [none; 4]);
+        check(&[(0, 0, 500, 5), (250, 250, 8, 1)], [[8.0, 1.0], empty, empty, empty]);
+        check(&[(0, 0, 0, 0), (1000, u64::MAX, u64::MAX, 0)], [empty; 4]);
+        check(&[(0, 0, 0, 0), (250, 250, 8, 0), (700_000, 500, 9, 0)], [empty; 4]);
     }
 }

@@ -344,20 +344,26 @@ mod tests {
 
     #[tokio::test]
     async fn slow_start_stops_after_failure() {
-        let begun = async |writes: usize, fails: usize| {
-            let begun = &AtomicUsize::new(0);
+        let started = async |writes: usize, failing_index: usize| {
+            let started = &AtomicUsize::new(0);
             let write = |n| async move {
-                begun.fetch_add(1, Ordering::Relaxed);
-                if n == fails { Err(n) } else { Ok(n) }
+                started.fetch_add(1, Ordering::Relaxed);
+                if n == failing_index { Err(n) } else { Ok(n) }
             };
+
             let results = slow_start((0..writes).map(write).collect()).await;
-            assert_eq!(results.len(), begun.load(Ordering::Relaxed), "every started action has finished");
+            assert_eq!(results.len(), started.load(Ordering::Relaxed), "every started action has finished");
             results.len()
         };
-        assert_eq!(begun(0, 0).await, 0);
-        assert_eq!(begun(500, usize::MAX).await, 500);
-        assert_eq!(begun(500, 0).await, 1, "one request is enough to detect an exhausted quota or unavailable webhook");
-        assert_eq!(begun(500, 5).await, 9);
-        assert_eq!(begun(500, 9).await, 73);
+
+        assert_eq!(started(0, 0).await, 0);
+        assert_eq!(started(500, usize::MAX).await, 500);
+        assert_eq!(
+            started(500, 0).await,
+            1,
+            "one request is enough to detect an exhausted quota or unavailable webhook"
+        );
+        assert_eq!(started(500, 5).await, 9);
+        assert_eq!(started(500, 9).await, 73);
     }
 }

@@ -76,17 +76,17 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_batch_ends_where_one_of_the_store_did() {
+    fn merged_batch_ends_at_a_store_batch_boundary() {
         let events = |script: &str| script.split(' ').map(event).collect::<Vec<_>>();
 
-        for (script, expect) in [
+        for (script, expected) in [
             ("a", "a"),
             ("a 1", "a 1"),
             ("a 1 b c 2 3", "a b c 3"),
             ("a 1 b 2 c", "a b 2 c"),
             ("a 1 reset b 2", "a 1 reset b 2"),
         ] {
-            assert_eq!(format!("{:?}", merge_batches(events(script))), format!("{:?}", events(expect)));
+            assert_eq!(format!("{:?}", merge_batches(events(script))), format!("{:?}", events(expected)));
         }
     }
 }

@@ -96,10 +96,12 @@ mod tests {
     fn uses_kubernetes_workqueue_metric_names() {
         let mut state = State { ready: 3, acting: 2, ..Default::default() };
         (state.counts.adds, state.counts.retries) = (7, 1);
+
         for millis in [-5, 0, 1, 2, 20_000] {
             state.counts.queued.observe(SignedDuration::from_millis(millis));
         }
         let text = text(&BTreeMap::from([("nodes", state)]));
+
         for line in [
             "# TYPE workqueue_depth gauge",
             "workqueue_depth{name=\"nodes\"} 3",
@@ -126,6 +128,7 @@ mod tests {
         reporter.report(&Counts { adds: 4, ..Default::default() }, (2, 1));
         drop(reporter);
         let (_, before) = Reporter::begin("a-test");
+
         assert_eq!(before.adds, 4);
         assert!(metrics().contains("workqueue_depth{name=\"a-test\"} 0\n"));
     }

@@ -171,9 +171,10 @@ mod tests {
     fn check(script: &[(i64, &str, &str, i64)]) {
         let mut queue = Queue::default();
         for line in script {
-            let (now, word, name, number) = *line;
+            let (now, operation, name, number) = *line;
             let key = Key::new("d", name);
-            match word {
+
+            match operation {
                 "add" => drop(queue.add(key, at(now))),
                 "at" => queue.add_at(key, at(number)),
                 "fail" => queue.failed(key, at(now)),
@@ -182,8 +183,8 @@ mod tests {
                     while let Some(key) = queue.pop_due(at(now)) {
                         queue.add(key, at(now));
                     }
-                    let out: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(key, _)| key.name).collect();
-                    assert_eq!(out.join(" "), name, "{line:?} of {script:?}");
+                    let popped: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(key, _)| key.name).collect();
+                    assert_eq!(popped.join(" "), name, "{line:?} of {script:?}");
                 }
                 "next" => assert_eq!(queue.next_due(), Some(at(number)), "{line:?} of {script:?}"),
                 other => panic!("{other}"),
@@ -208,6 +209,7 @@ mod tests {
         ]);
         check(&[(0, "at", "a", 20), (0, "at", "a", 50), (20, "look", "a", 0), (60, "look", "", 0)]);
         check(&[(0, "at", "a", 30), (0, "at", "b", 20), (0, "at", "c", 10), (30, "look", "c b a", 0)]);
+
         // The key becomes ready before its deadline, which clears the deadline.
         check(&[(0, "at", "a", 50), (10, "add", "a", 0), (10, "look", "a", 0), (60, "look", "", 0)]);
         check(&[
@@ -221,34 +223,38 @@ mod tests {
 
     #[test]
     fn backoff_doubles_to_five_seconds_and_resets_on_success() {
-        let pauses = [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000];
+        let delays = [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000];
         let mut script = Vec::new();
         let mut now = 0;
-        for backoff in pauses {
+
+        for backoff in delays {
             script.extend([(now, "fail", "a", 0), (now, "next", "", now + backoff)]);
             now += backoff;
             script.push((now, "look", "a", 0));
         }
+
         script.extend([(now, "ok", "a", 0), (now, "fail", "a", 0), (now, "next", "", now + 50)]);
         check(&script);
     }
 
     #[test]
     fn retries_share_a_rate_limit() {
-        let pauses = |count: i64, now: i64, queue: &mut Queue| -> Vec<i64> {
-            let mut pauses = Vec::new();
+        let delays = |count: i64, now: i64, queue: &mut Queue| -> Vec<i64> {
+            let mut delays = Vec::new();
             for n in 0..count {
                 let key = Key::new("d", format!("{now}-{n}"));
                 queue.failed(key.clone(), at(now));
-                pauses.push(queue.deadlines[&key].duration_since(at(now)).as_millis() as i64);
+                delays.push(queue.deadlines[&key].duration_since(at(now)).as_millis() as i64);
             }
-            pauses
+            delays
         };
+
         let mut queue = Queue::default();
-        let first = pauses(300, 0, &mut queue);
+        let first = delays(300, 0, &mut queue);
         assert_eq!((first[0], first[100], first[105], first[106], first[299]), (50, 50, 50, 60, 1990));
+
         // Unused capacity accumulates up to the burst.
-        assert_eq!(pauses(101, 60_000, &mut queue)[100], 50);
+        assert_eq!(delays(101, 60_000, &mut queue)[100], 50);
     }
 
     #[test]
@@ -257,6 +263,7 @@ mod tests {
         for n in 0..100_000 {
             queue.add_at(Key::new("d", "a"), at(1_000_000 - n));
         }
+
         assert!(queue.deadline_heap.len() <= STALE_MAX + 2, "{}", queue.deadline_heap.len());
         assert_eq!(queue.next_due(), Some(at(900_001)));
     }
@@ -273,13 +280,13 @@ mod tests {
 
         assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 5000);
 
-        let room = [
+        let capacities = [
             queue.ready.capacity(),
             queue.queued.capacity(),
             queue.deadlines.capacity(),
             queue.deadline_heap.capacity(),
         ];
-        assert!(room.iter().all(|keys| *keys <= 2 * IDLE_CAPACITY), "{room:?}");
+        assert!(capacities.iter().all(|keys| *keys <= 2 * IDLE_CAPACITY), "{capacities:?}");
         assert_eq!(queue.pop_due(at(1)), Some(Key::new("d", "stays")));
     }
 }

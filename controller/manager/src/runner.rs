@@ -215,10 +215,12 @@ mod tests {
     fn check(script: &[(&str, &str)]) {
         let mut runner = Runner::default();
         let mut millis = 0;
-        for (line, expect) in script {
+
+        for (line, expected) in script {
             let words: Vec<_> = line.split(' ').collect();
             let number = |n: usize| words[n].parse::<u64>().unwrap();
             let mut now = Timestamp::from_millisecond(millis).unwrap();
+
             match words[0] {
                 "add" => words[1..].iter().for_each(|name| runner.add(Key::new("", *name), now)),
                 "wrote" | "lost" => {
@@ -232,6 +234,7 @@ mod tests {
                 }
                 other => panic!("{other}"),
             }
+
             let mut planned = Vec::new();
             while let Some(key) = runner.next(now) {
                 match key.name.to_uppercase() == key.name {
@@ -240,7 +243,8 @@ mod tests {
                 }
                 planned.push(key.name);
             }
-            assert_eq!(planned.join(" "), *expect, "{line:?} of {script:?}");
+
+            assert_eq!(planned.join(" "), *expected, "{line:?} of {script:?}");
         }
     }
 
@@ -255,6 +259,7 @@ mod tests {
     fn key_waits_only_for_its_own_writes() {
         check(&[("add A", "A"), ("wrote A 7", ""), ("add A", ""), ("view 6", ""), ("add B", "B"), ("view 7", "A")]);
         check(&[("view 7", ""), ("add A", "A"), ("wrote A 7", ""), ("add A", "A")]);
+
         // The change from its own write can arrive before or after the view's revision advances.
         check(&[("add A", "A"), ("add A", ""), ("wrote A 7", ""), ("view 9", "A")]);
         check(&[("add A", "A"), ("wrote A 7", ""), ("view 9", ""), ("add A", "A")]);
@@ -282,6 +287,7 @@ mod tests {
         ]);
         check(&[("add A", "A"), ("lost A 7", ""), ("wait 60", ""), ("view 7", "A")]);
         check(&[("add A", "A"), ("lost A 7", ""), ("view 7", ""), ("wait 60", "A")]);
+
         // A change bypasses the backoff.
         check(&[("add A", "A"), ("lost A 0", ""), ("add A", "A"), ("wrote A 0", ""), ("wait 99", "")]);
     }
@@ -291,37 +297,43 @@ mod tests {
         let mut runner = Runner::default();
         let now = Timestamp::UNIX_EPOCH;
         (0..200).for_each(|n| runner.add(Key::new("", n.to_string()), now));
+
         let begin = |runner: &mut Runner| -> Vec<Key> {
-            let mut begun = Vec::new();
+            let mut started = Vec::new();
             while let Some(key) = runner.next(now) {
                 runner.start_writes(&key, None);
-                begun.push(key);
+                started.push(key);
             }
-            begun
+            started
         };
+
         let first = begin(&mut runner);
         assert_eq!((first.len(), runner.load()), (IN_FLIGHT_KEYS_MAX, (200 - IN_FLIGHT_KEYS_MAX, IN_FLIGHT_KEYS_MAX)));
         runner.wrote(&first[0], Outcome { revision: 9, failed: false }, now);
-        assert_eq!(begin(&mut runner).len(), 1, "one that waits for the view acts no longer");
+        assert_eq!(begin(&mut runner).len(), 1, "a key that waits for the view is not in flight");
     }
 
     #[test]
     fn plan_sets_requeue_time() {
-        let (mut runner, key) = (Runner::default(), Key::new("", "a"));
+        let mut runner = Runner::default();
+        let key = Key::new("", "a");
         let at = |millis| Timestamp::from_millisecond(millis).unwrap();
         runner.add(key.clone(), at(0));
+
         assert_eq!(runner.next(at(0)), Some(key.clone()));
         runner.start_writes(&key, Some(at(30)));
+
         // The deadline passes while writes are in flight.
         assert_eq!((runner.next_due(), runner.next(at(30))), (Some(at(30)), None));
         runner.wrote(&key, Outcome { revision: 0, failed: false }, at(40));
         assert_eq!(runner.next(at(40)), Some(key.clone()));
+
         runner.settled(&key, Some(at(90)), at(40));
         assert_eq!((runner.next(at(89)), runner.next(at(90))), (None, Some(key)));
     }
 
     /// Deterministic pseudo-random numbers.
-    fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
+    fn random_below(seed: u64) -> impl FnMut(u64) -> u64 {
         let mut random = skiff_test_support::Random::new(seed);
         move |end| random.below(end)
     }
@@ -331,60 +343,69 @@ mod tests {
     #[test]
     fn no_key_runs_concurrently_or_is_lost() {
         for seed in 0..300 {
-            let (mut runner, mut dice) = (Runner::default(), dice(seed));
-            let (mut millis, mut seen, mut written) = (0, 0, 0);
+            let mut runner = Runner::default();
+            let mut random_below = random_below(seed);
+            let mut millis = 0;
+            let mut observed = 0;
+            let mut written = 0;
+
             // Keys with writes in flight, and keys waiting for a revision.
-            let (mut acting, mut unseen): (Vec<Key>, Vec<(Key, u64)>) = Default::default();
-            let mut owed: std::collections::BTreeSet<Key> = Default::default();
+            let (mut in_flight, mut unobserved): (Vec<Key>, Vec<(Key, u64)>) = Default::default();
+            let mut unplanned: std::collections::BTreeSet<Key> = Default::default();
+
             for step in 0..400 {
                 let at = |millis| Timestamp::from_millisecond(millis).unwrap();
-                let closing = step >= 300;
-                match dice(5) {
-                    0 | 1 if !closing => {
-                        let key = Key::new("", dice(8).to_string());
-                        owed.insert(key.clone());
+                let is_draining = step >= 300;
+                match random_below(5) {
+                    0 | 1 if !is_draining => {
+                        let key = Key::new("", random_below(8).to_string());
+                        unplanned.insert(key.clone());
                         runner.add(key, at(millis));
                     }
-                    2 if !acting.is_empty() => {
-                        let key = acting.swap_remove(dice(acting.len() as u64) as usize);
-                        written += dice(3);
-                        let failed = dice(3) == 0 && !closing;
+                    2 if !in_flight.is_empty() => {
+                        let key = in_flight.swap_remove(random_below(in_flight.len() as u64) as usize);
+                        written += random_below(3);
+                        let failed = random_below(3) == 0 && !is_draining;
                         if failed {
-                            owed.insert(key.clone());
+                            unplanned.insert(key.clone());
                         }
-                        unseen.push((key.clone(), written));
+                        unobserved.push((key.clone(), written));
                         runner.wrote(&key, Outcome { revision: written, failed }, at(millis));
                     }
                     3 => {
-                        seen = written.min(seen + dice(3));
-                        runner.reached(seen, at(millis));
+                        observed = written.min(observed + random_below(3));
+                        runner.reached(observed, at(millis));
                     }
-                    _ => millis += dice(200) as i64,
+                    _ => millis += random_below(200) as i64,
                 }
-                unseen.retain(|(_, revision)| *revision > seen);
+                unobserved.retain(|(_, revision)| *revision > observed);
                 while let Some(key) = runner.next(at(millis)) {
-                    let mut busy = acting.iter().chain(unseen.iter().map(|(key, _)| key));
+                    let mut busy = in_flight.iter().chain(unobserved.iter().map(|(key, _)| key));
                     assert!(!busy.any(|other| *other == key), "{key} in seed {seed}, step {step}");
-                    owed.remove(&key);
-                    match dice(3) {
+                    unplanned.remove(&key);
+                    match random_below(3) {
                         0 => runner.settled(&key, None, at(millis)),
                         _ => {
                             runner.start_writes(&key, None);
-                            acting.push(key);
+                            in_flight.push(key);
                         }
                     }
                 }
             }
+
             for round in 0..100 {
                 let now = Timestamp::from_millisecond(millis + 10_000 * (round + 1)).unwrap();
-                acting.drain(..).for_each(|key| runner.wrote(&key, Outcome { revision: written, failed: false }, now));
+                in_flight
+                    .drain(..)
+                    .for_each(|key| runner.wrote(&key, Outcome { revision: written, failed: false }, now));
                 runner.reached(written, now);
                 while let Some(key) = runner.next(now) {
-                    owed.remove(&key);
+                    unplanned.remove(&key);
                     runner.settled(&key, None, now);
                 }
             }
-            assert!(owed.is_empty(), "{owed:?} in seed {seed}");
+
+            assert!(unplanned.is_empty(), "{unplanned:?} in seed {seed}");
             assert_eq!((runner.load(), runner.is_waiting(), runner.busy.len()), ((0, 0), false, 0), "seed {seed}");
         }
     }

@@ -76,10 +76,18 @@ mod tests {
         let namespace = || object("v1", "Namespace", "d", json!({}));
         let account = || object("v1", "ServiceAccount", "default", json!({}));
         let map = |ca: &str| object("v1", "ConfigMap", CA_MAP, json!({"data": {"ca.crt": ca}}));
-        let (make_account, make_map) = ("create serviceaccounts d/default", "create configmaps d/kube-root-ca.crt");
-        check("a new one", &World::of([namespace()]), &Accounts, "d", &[make_account, make_map]);
-        check("it has both", &World::of([namespace(), account(), map("authority")]), &Accounts, "d", &[]);
-        check("its account was deleted", &World::of([namespace(), map("authority")]), &Accounts, "d", &[make_account]);
+        let create_account = "create serviceaccounts d/default";
+        let create_map = "create configmaps d/kube-root-ca.crt";
+
+        check("a new namespace", &World::of([namespace()]), &Accounts, "d", &[create_account, create_map]);
+        check("both objects exist", &World::of([namespace(), account(), map("authority")]), &Accounts, "d", &[]);
+        check(
+            "its account was deleted",
+            &World::of([namespace(), map("authority")]),
+            &Accounts,
+            "d",
+            &[create_account],
+        );
         check(
             "a different CA",
             &World::of([namespace(), account(), map("old")]),
@@ -87,23 +95,26 @@ mod tests {
             "d",
             &["update configmaps d/kube-root-ca.crt data.ca.crt=authority"],
         );
-        let going = object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:01Z"}}));
-        check("one that is being deleted", &World::of([going]), &Accounts, "d", &[]);
-        check("none", &World::of([]), &Accounts, "d", &[]);
+
+        let terminating =
+            object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:01Z"}}));
+        check("a terminating namespace", &World::of([terminating]), &Accounts, "d", &[]);
+        check("no namespace", &World::of([]), &Accounts, "d", &[]);
     }
 
     #[test]
     fn changes_to_its_objects_enqueue_the_namespace() {
         let mut world = World::of([]);
-        let mut told = |kind: &str, name: &str| {
+        let mut affected_keys = |kind: &str, name: &str| {
             let change = world.put(object("v1", kind, name, json!({})));
             world.affected_keys(&Accounts, &change)
         };
-        assert_eq!(told("Namespace", "d"), "d");
-        assert_eq!(told("ServiceAccount", "default"), "d");
-        assert_eq!(told("ServiceAccount", "robot"), "");
-        assert_eq!(told("ConfigMap", CA_MAP), "d");
-        assert_eq!(told("ConfigMap", "settings"), "");
-        assert_eq!(told("Secret", "default"), "(it does not read that)");
+
+        assert_eq!(affected_keys("Namespace", "d"), "d");
+        assert_eq!(affected_keys("ServiceAccount", "default"), "d");
+        assert_eq!(affected_keys("ServiceAccount", "robot"), "");
+        assert_eq!(affected_keys("ConfigMap", CA_MAP), "d");
+        assert_eq!(affected_keys("ConfigMap", "settings"), "");
+        assert_eq!(affected_keys("Secret", "default"), "(it does not read that)");
     }
 }

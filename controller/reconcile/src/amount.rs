@@ -22,15 +22,16 @@ mod tests {
     #[test]
     fn rounds_percentages_up_or_down() {
         let check = |amount: IntOrString, total: i32, up: i32, down: i32| {
-            let both = [true, false].map(|up| resolve(Some(&amount), total, up));
-            assert_eq!(both, [up, down], "{amount:?} of {total}");
+            let rounded = [true, false].map(|up| resolve(Some(&amount), total, up));
+            assert_eq!(rounded, [up, down], "{amount:?} of {total}");
         };
-        let share = |text: &str| IntOrString::String(text.into());
+
+        let percent = |text: &str| IntOrString::String(text.into());
         check(IntOrString::Int(2), 10, 2, 2);
         check(IntOrString::Int(-2), 10, 0, 0);
-        check(share("25%"), 10, 3, 2);
-        check(share("100%"), 7, 7, 7);
-        check(share("x"), 7, 0, 0);
+        check(percent("25%"), 10, 3, 2);
+        check(percent("100%"), 7, 7, 7);
+        check(percent("x"), 7, 0, 0);
         assert_eq!(resolve(None, 7, true), 0);
     }
 }

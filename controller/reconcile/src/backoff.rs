@@ -69,18 +69,20 @@ mod tests {
 
     #[test]
     fn counts_failures_per_slot() {
-        let check = |ended: &[i32], active: &[i32], expect: &[i32]| {
-            let pods = |of: &[i32]| -> Vec<_> {
+        let check = |failed: &[i32], active: &[i32], expected: &[i32]| {
+            let pods = |failure_counts: &[i32]| -> Vec<_> {
                 let created_at = skiff_types::meta::format_time(now());
                 let pod = |before: &i32| {
                     let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
                     let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta}))]);
                     world.view.pods.get(&Key::new("d", "p")).unwrap().clone()
                 };
-                of.iter().map(pod).collect()
+                failure_counts.iter().map(pod).collect()
             };
-            assert_eq!(open(&pods(ended), &pods(active), now()), expect, "{ended:?} {active:?}");
+
+            assert_eq!(open(&pods(failed), &pods(active), now()), expected, "{failed:?} {active:?}");
         };
+
         check(&[], &[0, 0], &[]);
         check(&[0], &[0], &[1]);
         check(&[0, 1, 2], &[0, 0], &[3]);
@@ -90,21 +92,27 @@ mod tests {
 
     #[test]
     fn backoff_grows_until_a_pod_survives() {
-        let check = |age: i64, before: i32, waits: Option<i64>, expect: i32| {
+        for (age, before, delay, expected) in [
+            (0, 0, Some(1), 1),
+            (1, 0, None, 1),
+            (1, 2, Some(3), 3),
+            (4, 2, None, 3),
+            (899, 31, Some(1), 32),
+            (900, 31, None, 32),
+            (1800, 31, None, 0),
+            (-60, 31, None, 32),
+        ] {
             let created_at = skiff_types::meta::format_time(now() - SignedDuration::from_secs(age));
             let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
             let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta, "status": {"phase": "Failed"}}))]);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
             let until = waits_until(pod, now()).map(|at| at.duration_since(now()).as_secs());
-            assert_eq!((until, failures(pod, now())), (waits, expect), "made {age} s ago, after {before} failures");
-        };
-        check(0, 0, Some(1), 1);
-        check(1, 0, None, 1);
-        check(1, 2, Some(3), 3);
-        check(4, 2, None, 3);
-        check(899, 31, Some(1), 32);
-        check(900, 31, None, 32);
-        check(1800, 31, None, 0);
-        check(-60, 31, None, 32);
+
+            assert_eq!(
+                (until, failures(pod, now())),
+                (delay, expected),
+                "created {age} s ago, after {before} failures"
+            );
+        }
     }
 }

@@ -22,14 +22,15 @@ mod tests {
 
     #[test]
     fn saturates_at_timestamp_limits() {
-        let check = |at: Timestamp, seconds: i64, expect: Timestamp| {
-            assert_eq!(after(at, SignedDuration::from_secs(seconds)), expect, "{at} and {seconds} s");
-        };
         let day = Timestamp::from_second(86_400).unwrap();
-        check(Timestamp::UNIX_EPOCH, 86_400, day);
-        check(day, -86_400, Timestamp::UNIX_EPOCH);
-        check(day, i64::MAX, Timestamp::MAX);
-        check(day, i64::MIN, Timestamp::MIN);
-        check(Timestamp::MAX, 1, Timestamp::MAX);
+        for (start, seconds, expected) in [
+            (Timestamp::UNIX_EPOCH, 86_400, day),
+            (day, -86_400, Timestamp::UNIX_EPOCH),
+            (day, i64::MAX, Timestamp::MAX),
+            (day, i64::MIN, Timestamp::MIN),
+            (Timestamp::MAX, 1, Timestamp::MAX),
+        ] {
+            assert_eq!(after(start, SignedDuration::from_secs(seconds)), expected, "{start} and {seconds} s");
+        }
     }
 }

@@ -111,9 +111,11 @@ mod tests {
             let key = Key::new("d", name);
             view.apply(&Resource::new("", "v1", plural), &key, Some(object.to_string().as_bytes())).unwrap();
         };
+
         if let Some(uid) = account {
             put("serviceaccounts", "robot", json!({"metadata": {"name": "robot", "namespace": "d", "uid": uid}}));
         }
+
         put("secrets", "s", secret);
         let settings = Settings {
             ca: "authority".into(),
@@ -141,19 +143,22 @@ mod tests {
         if !uid.is_empty() {
             annotations[ACCOUNT_UID] = json!(uid);
         }
+
         let text = |text: &str| json!(ByteString(text.into()));
         let mut secret = json!({"metadata": {"name": "s", "namespace": "d", "uid": "s1", "annotations": annotations}, "type": kind, "data": {}});
+
         if !token.is_empty() {
             secret["data"] = json!({"token": text(token), "ca.crt": text("authority"), "namespace": text("d")});
         }
+
         secret
     }
 
     #[test]
     fn populates_secret_once_and_deletes_it_with_account() {
-        let check = |what: &str, account: Option<&str>, secret: Value, expect: &str| {
+        let check = |case: &str, account: Option<&str>, secret: Value, expected: &str| {
             let actions = planned(account, secret);
-            let seen: Vec<&str> = actions
+            let verbs: Vec<&str> = actions
                 .iter()
                 .map(|action| match action {
                     Action::Sign { .. } => "sign",
@@ -162,22 +167,27 @@ mod tests {
                     _ => "other",
                 })
                 .collect();
-            assert_eq!(seen.join(","), expect, "{what}");
+
+            assert_eq!(verbs.join(","), expected, "{case}");
         };
-        check("a new one", Some("a1"), secret(TYPE, "", ""), "sign");
+
+        check("a new Secret", Some("a1"), secret(TYPE, "", ""), "sign");
         check("its service account was recreated", Some("a2"), secret(TYPE, "a1", "t"), "delete");
         check("its account is gone", None, secret(TYPE, "a1", "t"), "delete");
         check("no such account", None, secret(TYPE, "", ""), "delete");
-        check("whole", Some("a1"), secret(TYPE, "a1", "t"), "");
-        check("its token was taken out", Some("a1"), secret(TYPE, "a1", ""), "sign");
+        check("fully populated", Some("a1"), secret(TYPE, "a1", "t"), "");
+        check("its token was removed", Some("a1"), secret(TYPE, "a1", ""), "sign");
         check("a user-supplied token", Some("a1"), secret(TYPE, "", "t"), "update");
         check("another type", None, secret("Opaque", "", ""), "");
+
         let mut old = secret(TYPE, "a1", "t");
         old["data"]["ca.crt"] = json!(ByteString("another".into()));
         check("a different CA", Some("a1"), old, "update");
-        let mut going = secret(TYPE, "a1", "t");
-        going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        check("one that is being deleted", None, going, "");
+
+        let mut terminating = secret(TYPE, "a1", "t");
+        terminating["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        check("a terminating Secret", None, terminating, "");
+
         let [Action::Sign { patch, account, account_uid, .. }] = &planned(Some("a1"), secret(TYPE, "", ""))[..] else {
             panic!()
         };

@@ -83,24 +83,30 @@ mod tests {
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {}}});
         let volumes =
             json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "e", "emptyDir": {}}]);
-        let pod = |rest: Value| {
+
+        let pod = |patch: Value| {
             let mut pod = object("v1", "Pod", "p", json!({"spec": {"containers": [], "volumes": volumes}}));
-            crate::testing::merge(&mut pod, rest);
+            crate::testing::merge(&mut pod, patch);
             pod
         };
+
         let claim = |owner: Value| {
             object("v1", "PersistentVolumeClaim", "p-v", json!({"metadata": {"ownerReferences": owner}}))
         };
-        let check = |what: &str, objects: Vec<Value>, expect: &[&str]| {
-            check(what, &World::of(objects), &Ephemeral, "d/p", expect)
+
+        let check = |case: &str, objects: Vec<Value>, expected: &[&str]| {
+            check(case, &World::of(objects), &Ephemeral, "d/p", expected)
         };
-        check("it is made", vec![pod(json!({}))], &["create persistentvolumeclaims d/p-v"]);
+
+        check("the PVC is missing", vec![pod(json!({}))], &["create persistentvolumeclaims d/p-v"]);
         check("the PVC exists", vec![pod(json!({})), claim(owned_by("v1", "Pod", "p"))], &[]);
-        let another = "warning Pod d/p FailedBinding: PVC d/p-v was not created for pod d/p (pod is not owner)";
-        check("an unrelated PVC has the name", vec![pod(json!({})), claim(json!([]))], &[another]);
-        check("the pod has ended", vec![pod(json!({"status": {"phase": "Failed"}}))], &[]);
+
+        let warning = "warning Pod d/p FailedBinding: PVC d/p-v was not created for pod d/p (pod is not owner)";
+        check("an unrelated PVC has the name", vec![pod(json!({})), claim(json!([]))], &[warning]);
+        check("the pod has terminated", vec![pod(json!({"status": {"phase": "Failed"}}))], &[]);
+
         let mut world = World::of([pod(json!({}))]);
-        let gone = world.remove(&claim(json!([])));
-        assert_eq!(world.affected_keys(&Ephemeral, &gone), "d/p");
+        let removal = world.remove(&claim(json!([])));
+        assert_eq!(world.affected_keys(&Ephemeral, &removal), "d/p");
     }
 }

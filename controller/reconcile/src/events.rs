@@ -57,26 +57,29 @@ mod tests {
 
     #[test]
     fn deletes_event_an_hour_after_last_occurrence() {
-        let event = |last: &str, made: &str| {
+        let event = |last: &str, created_at: &str| {
             World::of([object(
                 "v1",
                 "Event",
                 "e",
-                json!({"metadata": {"creationTimestamp": made}, "lastTimestamp": last}),
+                json!({"metadata": {"creationTimestamp": created_at}, "lastTimestamp": last}),
             )])
         };
-        let check = |what: &str, world: World, expect: &[&str]| check(what, &world, &Events, "d/e", expect);
-        let zero = "1970-01-01T00:00:00Z";
-        check("it happened a moment ago", event("1970-01-01T00:16:39Z", zero), &["again +3599s"]);
-        check("it is an hour old", event("1969-12-31T23:16:40Z", zero), &["delete events d/e"]);
+
+        let check = |case: &str, world: World, expected: &[&str]| check(case, &world, &Events, "d/e", expected);
+        let epoch = "1970-01-01T00:00:00Z";
+        check("it happened a moment ago", event("1970-01-01T00:16:39Z", epoch), &["again +3599s"]);
+        check("it is an hour old", event("1969-12-31T23:16:40Z", epoch), &["delete events d/e"]);
         check(
-            "it happened again since it was made",
+            "it recurred after its creation",
             event("1970-01-01T00:00:00Z", "1960-01-01T00:00:00Z"),
             &["again +2600s"],
         );
-        check("in the year 9999", event("9999-12-30T00:00:00Z", zero), &["again +253402130600s"]);
-        let silent = object("v1", "Event", "e", json!({"metadata": {"creationTimestamp": "1969-12-31T00:00:00Z"}}));
-        check("no timestamp", World::of([silent]), &["delete events d/e"]);
+        check("in the year 9999", event("9999-12-30T00:00:00Z", epoch), &["again +253402130600s"]);
+
+        let without_timestamp =
+            object("v1", "Event", "e", json!({"metadata": {"creationTimestamp": "1969-12-31T00:00:00Z"}}));
+        check("no timestamp", World::of([without_timestamp]), &["delete events d/e"]);
     }
 
     #[test]
@@ -84,6 +87,7 @@ mod tests {
         let mut change = World::of([]).put(object("v1", "Event", "e", json!({})));
         let world = World::of([]);
         assert_eq!(world.affected_keys(&Events, &change), "d/e");
+
         change.resource.group = "example.com".into();
         assert_eq!(world.affected_keys(&Events, &change), "(it does not read that)");
     }

@@ -187,11 +187,11 @@ mod tests {
     use skiff_json::{Value, json};
 
     /// The policy of a pod on node `a` in a cluster that also has node `b`. `others` add or replace objects.
-    fn of(kind: &str, rest: Value, others: &[Value], cluster: Failover) -> Policy {
+    fn policy_of(kind: &str, patch: Value, others: &[Value], cluster: Failover) -> Policy {
         let owners = if kind.is_empty() { json!([]) } else { owned_by("apps/v1", kind, "owner") };
         let mut pod =
             object("v1", "Pod", "p", json!({"metadata": {"ownerReferences": owners}, "spec": {"nodeName": "a"}}));
-        merge(&mut pod, rest);
+        merge(&mut pod, patch);
         let nodes = ["a", "b"].map(|name| object("v1", "Node", name, json!({})));
         let world = World::of([&[pod], &nodes[..], others].concat());
         policy(&world.view, cluster, world.view.pods.get(&Key::new("d", "p")).unwrap())
@@ -205,7 +205,9 @@ mod tests {
 
     #[test]
     fn only_replicas_that_may_run_twice_get_a_spare() {
-        let check = |kind, rest, others: &[Value], expect| assert_eq!(of(kind, rest, others, Failover::Wait), expect);
+        let check = |kind, patch, others: &[Value], expected| {
+            assert_eq!(policy_of(kind, patch, others, Failover::Wait), expected)
+        };
         check("ReplicaSet", json!({}), &[], Policy::Spare);
         check("ReplicationController", json!({}), &[], Policy::Spare);
         check("StatefulSet", json!({}), &[], NOT_OPTED_IN);
@@ -217,12 +219,12 @@ mod tests {
 
         let owner = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "Deployment", "web")}});
         let set = object("apps/v1", "ReplicaSet", "owner", owner);
-        for (strategy, expect) in [("Recreate", NOT_OPTED_IN), ("RollingUpdate", Policy::Spare)] {
+        for (strategy, expected) in [("Recreate", NOT_OPTED_IN), ("RollingUpdate", Policy::Spare)] {
             let deployment = object("apps/v1", "Deployment", "web", json!({"spec": {"strategy": {"type": strategy}}}));
-            check("ReplicaSet", json!({}), &[set.clone(), deployment], expect);
+            check("ReplicaSet", json!({}), &[set.clone(), deployment], expected);
         }
         let claims = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
-        for (modes, expect) in [
+        for (modes, expected) in [
             (json!(["ReadWriteOnce"]), NOT_OPTED_IN),
             (json!(["ReadWriteOncePod"]), NOT_OPTED_IN),
             (json!(["ReadWriteOnce", "ReadOnlyMany"]), NOT_OPTED_IN),
@@ -230,7 +232,7 @@ mod tests {
             (json!(["ReadOnlyMany"]), Policy::Spare),
         ] {
             let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"accessModes": modes}}));
-            check("ReplicaSet", claims.clone(), &[claim], expect);
+            check("ReplicaSet", claims.clone(), &[claim], expected);
         }
         let ephemeral = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]);
         check("ReplicaSet", json!({"spec": {"volumes": ephemeral}}), &[], Policy::Spare);
@@ -238,10 +240,11 @@ mod tests {
 
     #[test]
     fn pod_overrides_namespace_which_overrides_cluster() {
-        let check = |kind, own: &str, namespace: &str, cluster, expect| {
+        let check = |kind, pod_policy: &str, namespace: &str, cluster, expected| {
             let namespace = object("v1", "Namespace", "d", annotated(namespace));
-            assert_eq!(of(kind, annotated(own), &[namespace], cluster), expect, "{kind} {own}");
+            assert_eq!(policy_of(kind, annotated(pod_policy), &[namespace], cluster), expected, "{kind} {pod_policy}");
         };
+
         check("StatefulSet", "fence", "wait", Failover::Wait, Policy::Fence);
         check("StatefulSet", "", "fence", Failover::Wait, Policy::Fence);
         check("StatefulSet", "", "", Failover::Fence, Policy::Fence);
@@ -255,13 +258,14 @@ mod tests {
 
     #[test]
     fn a_pod_that_could_not_move_is_not_fenced() {
-        let check =
-            |rest, others: &[Value], expect| assert_eq!(of("StatefulSet", rest, others, Failover::Fence), expect);
-        let other = |rest| [object("v1", "Node", "b", rest)];
-        let tainted = |key: &str| other(json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}}));
-        let selects = json!({"spec": {"nodeSelector": {"disk": "ssd"}}});
-        check(selects.clone(), &[], Policy::Wait(Wait::NoOtherNode));
-        check(selects, &other(json!({"metadata": {"labels": {"disk": "ssd"}}})), Policy::Fence);
+        let check = |patch, others: &[Value], expected| {
+            assert_eq!(policy_of("StatefulSet", patch, others, Failover::Fence), expected)
+        };
+        let other_node = |patch| [object("v1", "Node", "b", patch)];
+        let tainted = |key: &str| other_node(json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}}));
+        let with_selector = json!({"spec": {"nodeSelector": {"disk": "ssd"}}});
+        check(with_selector.clone(), &[], Policy::Wait(Wait::NoOtherNode));
+        check(with_selector, &other_node(json!({"metadata": {"labels": {"disk": "ssd"}}})), Policy::Fence);
         check(json!({}), &tainted("dedicated"), Policy::Wait(Wait::NoOtherNode));
         check(json!({}), &tainted(UNREACHABLE), Policy::Fence);
         check(json!({"spec": {"tolerations": [{"operator": "Exists"}]}}), &[], Policy::Wait(Wait::Stays));
@@ -281,7 +285,7 @@ mod tests {
             let mut pod = annotated(policy);
             pod["spec"] = json!({"volumes": [{"name": "v", "hostPath": {"path": "/data"}}],
                 "containers": [{"name": "c", "volumeMounts": [{"name": "v", "readOnly": read_only}]}]});
-            of("ReplicaSet", pod, &[object("v1", "Namespace", "d", annotated("fence"))], Failover::Fence)
+            policy_of("ReplicaSet", pod, &[object("v1", "Namespace", "d", annotated("fence"))], Failover::Fence)
         };
         assert_eq!(mounting(false, ""), Policy::Wait(Wait::HostPath));
         assert_eq!(mounting(false, "spare"), Policy::Spare);
@@ -294,6 +298,6 @@ mod tests {
         let claim =
             object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv", "accessModes": modes}}));
         let pod = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
-        assert_eq!(of("ReplicaSet", pod, &[volume, claim], Failover::Wait), Policy::Wait(Wait::HostPath));
+        assert_eq!(policy_of("ReplicaSet", pod, &[volume, claim], Failover::Wait), Policy::Wait(Wait::HostPath));
     }
 }

@@ -135,32 +135,37 @@ mod tests {
     #[test]
     fn lost_time_is_kept_and_resets_after_partition() {
         let since = |liveness: &Liveness, n: usize| liveness.lost_since(&format!("n{n}")).map(|t| t.as_second());
-        let one = step(&Liveness::default(), "x..", 10);
-        assert_eq!(since(&step(&one, "x..", 11), 0), Some(10));
-        let two = step(&one, "xx.", 12);
-        assert!(two.is_partitioned());
-        assert_eq!((since(&two, 0), since(&two, 1)), (Some(10), Some(12)));
-        let over = step(&two, "x..", 50);
-        assert_eq!((since(&over, 0), since(&over, 1)), (Some(60), None));
-        assert_eq!(since(&step(&step(&over, "x~.", 51), "x..", 52), 0), Some(60));
-        assert_eq!(since(&step(&step(&one, "x~.", 11), "x..", 12), 0), Some(12), "a late heartbeat is no partition");
-        assert_eq!(since(&step(&over, "...", 51), 0), None);
-        let long = step(&one, "X..", 16);
-        assert_eq!((since(&long, 0), long.has_lapsed("n0"), one.has_lapsed("n0")), (Some(10), true, false));
+        let one_lost = step(&Liveness::default(), "x..", 10);
+        assert_eq!(since(&step(&one_lost, "x..", 11), 0), Some(10));
+
+        let two_lost = step(&one_lost, "xx.", 12);
+        assert!(two_lost.is_partitioned());
+        assert_eq!((since(&two_lost, 0), since(&two_lost, 1)), (Some(10), Some(12)));
+
+        let healed = step(&two_lost, "x..", 50);
+        assert_eq!((since(&healed, 0), since(&healed, 1)), (Some(60), None));
+        assert_eq!(since(&step(&step(&healed, "x~.", 51), "x..", 52), 0), Some(60));
+        assert_eq!(
+            since(&step(&step(&one_lost, "x~.", 11), "x..", 12), 0),
+            Some(12),
+            "a late heartbeat is no partition"
+        );
+        assert_eq!(since(&step(&healed, "...", 51), 0), None);
+
+        let lease_expired = step(&one_lost, "X..", 16);
+        assert_eq!(
+            (since(&lease_expired, 0), lease_expired.has_lapsed("n0"), one_lost.has_lapsed("n0")),
+            (Some(10), true, false)
+        );
     }
 
     /// Nodes that fail together are detected at different times. The first must not be evacuated in the meantime.
     #[test]
     fn late_nodes_count_toward_partition() {
-        let check = |nodes: &str, expect: bool| {
-            assert_eq!(step(&Liveness::default(), nodes, 10).is_partitioned(), expect, "{nodes}");
-        };
-        check("...", false);
-        check("x..", false);
-        check("~..", false);
-        check("x~.", true);
-        check("xx.", true);
-        check("x~..", false);
-        check("x", true);
+        for (nodes, expected) in
+            [("...", false), ("x..", false), ("~..", false), ("x~.", true), ("xx.", true), ("x~..", false), ("x", true)]
+        {
+            assert_eq!(step(&Liveness::default(), nodes, 10).is_partitioned(), expected, "{nodes}");
+        }
     }
 }

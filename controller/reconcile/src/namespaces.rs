@@ -246,7 +246,7 @@ mod tests {
     }
 
     /// Checks the next actions for a terminating namespace with the given (resource, terminating) content.
-    fn check(content: &[(&str, bool)], expect: &[&str]) {
+    fn check(content: &[(&str, bool)], expected: &[&str]) {
         let mut view = crate::testing::empty_view();
         let mut put = |plural: &str, key: Key, deleting: bool| {
             let mut meta = json!({"name": key.name, "namespace": key.namespace, "uid": format!("{plural}-uid"), "finalizers": ["a.example/b"]});
@@ -257,9 +257,10 @@ mod tests {
                 json!({"metadata": meta, "spec": {"containers": [], "finalizers": ["kubernetes"]}}).to_string();
             view.apply(&Resource::new("", "v1", plural), &key, Some(object.as_bytes())).unwrap();
         };
+
         put("namespaces", Key::new("", "d"), true);
         content.iter().for_each(|(plural, deleting)| put(plural, Key::new("d", "x"), *deleting));
-        let done: Vec<_> = Namespaces
+        let actions: Vec<_> = Namespaces
             .plan(&context(&view), &Key::new("", "d"))
             .actions
             .into_iter()
@@ -274,52 +275,66 @@ mod tests {
                 other => panic!("{other:?}"),
             })
             .collect();
-        assert_eq!(done, expect, "{content:?}");
+
+        assert_eq!(actions, expected, "{content:?}");
     }
 
     #[test]
     fn reports_remaining_content_and_finalizers() {
-        let (namespaces, key) = (Resource::new("", "v1", "namespaces"), Key::new("", "d"));
+        let namespaces = Resource::new("", "v1", "namespaces");
+        let key = Key::new("", "d");
         let mut object = json!({"metadata": {"name": "d", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
+
         for _ in 0..2 {
             let mut view = crate::testing::empty_view();
             view.apply(&namespaces, &key, Some(object.to_string().as_bytes())).unwrap();
             for action in Namespaces.on_rejected(&context(&view), &key, "not yet") {
                 let Action::Update { object: updates, .. } = action else { panic!("{action:?}") };
-                said.push(updates["status"]["conditions"][0]["message"].clone());
+                messages.push(updates["status"]["conditions"][0]["message"].clone());
                 object = updates;
             }
         }
-        assert_eq!(said, ["not yet"], "once");
+
+        assert_eq!(messages, ["not yet"], "once");
     }
 
     /// A policy or a missing webhook blocks the deletion.
     #[test]
     fn reports_denied_deletions() {
-        let (deleted_at, key) = ("1970-01-01T00:16:30Z", Key::new("", "d"));
+        let deleted_at = "1970-01-01T00:16:30Z";
+        let key = Key::new("", "d");
         let namespace = object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": deleted_at}}));
         let mut world = World::of([namespace, object("v1", "ConfigMap", "a", json!({}))]);
+
         let conditions = |actions: &[Action]| {
             let object = actions.iter().find_map(|action| match action {
                 Action::Update { object, .. } => Some(object.clone()),
                 _ => None,
             });
-            let all = object.iter().flat_map(|object| object["status"]["conditions"].as_array().unwrap());
-            let failed =
-                all.filter(|one| one["status"] == "True").map(|one| one["reason"].as_str().unwrap().to_owned());
+            let entries = object.iter().flat_map(|object| object["status"]["conditions"].as_array().unwrap());
+            let failed = entries
+                .filter(|condition| condition["status"] == "True")
+                .map(|condition| condition["reason"].as_str().unwrap().to_owned());
             (failed.collect::<Vec<_>>().join(" "), object)
         };
+
         let plan = world.plan(&Namespaces, "d").actions;
         assert!(matches!(&plan[0], Action::Delete { .. }) && Namespaces.reports_rejection(&plan[0]), "{plan:?}");
-        let (updates, object) = conditions(&plan);
-        assert_eq!(updates, "SomeResourcesRemain");
+
+        let (reasons, object) = conditions(&plan);
+        assert_eq!(reasons, "SomeResourcesRemain");
         world.put(object.unwrap());
-        let (updates, object) = conditions(&Namespaces.on_rejected(&world.context(), &key, "not allowed"));
-        assert_eq!(updates, "SomeResourcesRemain ContentDeletionFailed");
+        let (reasons, object) = conditions(&Namespaces.on_rejected(&world.context(), &key, "not allowed"));
+        assert_eq!(reasons, "SomeResourcesRemain ContentDeletionFailed");
+
         world.put(object.unwrap());
         assert_eq!(Namespaces.on_rejected(&world.context(), &key, "not allowed"), [], "once");
-        assert_eq!(conditions(&world.plan(&Namespaces, "d").actions).0, "", "and it stays so while it is tried again");
+        assert_eq!(
+            conditions(&world.plan(&Namespaces, "d").actions).0,
+            "",
+            "the conditions are unchanged during retries"
+        );
     }
 
     #[test]

@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn oversized_policy_gets_an_event_and_selects_no_peers() {
-        for (count, expect) in [(10, (false, 110)), (100, (true, 0))] {
+        for (count, expected) in [(10, (false, 110)), (100, (true, 0))] {
             let to: Vec<_> =
                 (0..count).map(|n| json!({"podSelector": {"matchLabels": {"n": n.to_string()}}})).collect();
             let ports: Vec<_> = (0..count).map(|n| json!({"port": format!("p{n}")})).collect();
@@ -49,7 +49,8 @@ mod tests {
             let world = World::of([object("networking.k8s.io/v1", "NetworkPolicy", "p", json!({"spec": spec}))]);
             let is_reported = world.lines(&world.plan(&NetworkPolicies, "d/p")).concat().contains("d/p TooLarge");
             let policy = &world.view.network_policies.get(&Key::new("d", "p")).unwrap().compiled;
-            assert_eq!((is_reported, policy.selections().len()), expect);
+
+            assert_eq!((is_reported, policy.selections().len()), expected);
             assert!(policy.egress.is_some());
         }
     }

@@ -90,9 +90,9 @@ mod tests {
         Action::Create { resource: pods(), object: json!({"metadata": metadata}), announce: None }
     }
 
-    fn check(plan: &[Action], expect: &[&[Action]]) {
+    fn check(plan: &[Action], expected: &[&[Action]]) {
         let lines: Vec<Vec<_>> = chains(plan).into_iter().map(|l| l.into_iter().cloned().collect()).collect();
-        assert_eq!(lines, expect);
+        assert_eq!(lines, expected);
     }
 
     /// No event reports a write that was rejected.
@@ -109,19 +109,31 @@ mod tests {
                 message: message.into(),
             })
         };
-        let (one, other) = (event("one"), event("other"));
-        let plan = [one.clone(), delete("p"), one.clone(), delete("q"), other.clone(), update("p")];
-        check(&plan, &[std::slice::from_ref(&one), &[delete("p"), one.clone(), update("p")], &[delete("q"), other]]);
+
+        let first_event = event("one");
+        let second_event = event("other");
+        let plan =
+            [first_event.clone(), delete("p"), first_event.clone(), delete("q"), second_event.clone(), update("p")];
+
+        check(
+            &plan,
+            &[
+                std::slice::from_ref(&first_event),
+                &[delete("p"), first_event.clone(), update("p")],
+                &[delete("q"), second_event],
+            ],
+        );
+
         let scale =
             Action::Update { resource: pods(), object: json!({"metadata": {"name": "s"}}), subresource: Some("scale") };
-        let plan = [update("p"), scale.clone(), one.clone(), update("q"), update("p")];
-        check(&plan, &[&[update("p")], &[scale, one, update("q"), update("p")]]);
+        let plan = [update("p"), scale.clone(), first_event.clone(), update("q"), update("p")];
+        check(&plan, &[&[update("p")], &[scale, first_event, update("q"), update("p")]]);
     }
 
     #[test]
     fn writes_of_one_object_keep_their_order() {
         let nameless = create(json!({"namespace": "d", "generateName": "p-"}));
-        let elsewhere = create(json!({"namespace": "e", "name": "p"}));
+        let other_namespace = create(json!({"namespace": "e", "name": "p"}));
         let node = Action::Patch {
             resource: Resource::new("", "v1", "nodes"),
             key: Key::new("d", "p"),
@@ -137,21 +149,22 @@ mod tests {
             update("q"),
             nameless.clone(),
             delete("p"),
-            elsewhere.clone(),
+            other_namespace.clone(),
             node.clone(),
             nameless.clone(),
             sign.clone(),
             delete("q"),
         ];
-        let expect: [&[Action]; 7] = [
+        let expected: [&[Action]; 7] = [
             &[update("p"), delete("p")],
             &[update("q"), delete("q")],
             std::slice::from_ref(&nameless),
-            &[elsewhere],
+            &[other_namespace],
             &[node],
             std::slice::from_ref(&nameless),
             &[sign],
         ];
-        check(&plan, &expect);
+
+        check(&plan, &expected);
     }
 }

@@ -147,44 +147,47 @@ mod tests {
 
     #[test]
     fn available_after_min_ready_seconds() {
-        let check = |status: &str, since: &str, min_seconds: i32, expect: Result<(), Option<i64>>| {
+        let ready_since = "1970-01-01T00:01:30Z";
+        for (status, since, min_seconds, expected) in [
+            ("True", ready_since, 0, Ok(())),
+            ("True", ready_since, -5, Ok(())),
+            ("True", ready_since, 10, Ok(())),
+            ("True", ready_since, 11, Err(Some(101))),
+            ("True", "9999-12-30T00:00:00Z", 0, Ok(())),
+            ("False", ready_since, 0, Err(None)),
+        ] {
             let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
             let world = World::of([object("v1", "Pod", "p", json!({"status": {"conditions": [ready]}}))]);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
             let now = Timestamp::from_second(100).unwrap();
-            let seen = availability(&Context { now, ..world.context() }, pod, min_seconds)
+            let actual = availability(&Context { now, ..world.context() }, pod, min_seconds)
                 .map_err(|at| at.map(|t| t.as_second()));
-            assert_eq!(seen, expect, "{status} {since} {min_seconds}");
-        };
-        let at = "1970-01-01T00:01:30Z";
-        check("True", at, 0, Ok(()));
-        check("True", at, -5, Ok(()));
-        check("True", at, 10, Ok(()));
-        check("True", at, 11, Err(Some(101)));
-        check("True", "9999-12-30T00:00:00Z", 0, Ok(()));
-        check("False", at, 0, Err(None));
+            assert_eq!(actual, expected, "{status} {since} {min_seconds}");
+        }
     }
 
     /// The pod is Ready since second 100.
     #[test]
     fn endpoint_is_available_once_all_nodes_acknowledge() {
-        let check = |what: &str, (app, made): (&str, i64), reached: bool, now: i64, expect: bool| {
+        let check = |case: &str, (app, created_at): (&str, i64), reached: bool, now: i64, expected: bool| {
             let second = |second| Timestamp::from_second(second).unwrap();
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(second(100))});
             let pod = json!({"metadata": {"labels": {"app": "a"}}, "status": {"conditions": [ready]}});
-            let service =
-                json!({"metadata": {"creationTimestamp": time(second(made))}, "spec": {"selector": {"app": app}}});
+            let service = json!({"metadata": {"creationTimestamp": time(second(created_at))}, "spec": {"selector": {"app": app}}});
             let mut world = World::of([object("v1", "Pod", "p", pod), object("v1", "Service", "s", service)]);
+
             world.reached = Box::new(move |_| reached);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
-            let seen = availability(&Context { now: second(now), ..world.context() }, pod, 0);
-            assert_eq!(seen, if expect { Ok(()) } else { Err(Some(second(now) + ENDPOINT_ACK_POLL)) }, "{what}");
+            let actual = availability(&Context { now: second(now), ..world.context() }, pod, 0);
+
+            assert_eq!(actual, if expected { Ok(()) } else { Err(Some(second(now) + ENDPOINT_ACK_POLL)) }, "{case}");
         };
-        check("all know", ("a", 90), true, 101, true);
-        check("one does not", ("a", 90), false, 101, false);
-        check("one never will", ("a", 90), false, 105, true);
+
+        check("all nodes acknowledged", ("a", 90), true, 101, true);
+        check("a node has not acknowledged", ("a", 90), false, 101, false);
+        check("the acknowledgement timed out", ("a", 90), false, 105, true);
         check("its node's clock is far ahead", ("a", 0), false, 10, true);
-        check("it is no endpoint", ("b", 90), false, 101, true);
+        check("the pod is not an endpoint", ("b", 90), false, 101, true);
         check("it was available before its Service was created", ("a", 101), false, 101, true);
     }
 

@@ -101,39 +101,51 @@ mod tests {
     use crate::testing::{World, check, merge, object};
     use skiff_json::Value;
 
-    fn held(kind: &str, name: &str, finalizer: &str, rest: Value) -> Value {
+    fn terminating(kind: &str, name: &str, finalizer: &str, patch: Value) -> Value {
         let meta = json!({"metadata": {"finalizers": [finalizer, "x"], "deletionTimestamp": "1970-01-01T00:16:39Z"}});
-        let mut held = object("v1", kind, name, meta);
-        merge(&mut held, rest);
-        held
+        let mut terminating = object("v1", kind, name, meta);
+        merge(&mut terminating, patch);
+        terminating
     }
 
     #[test]
     fn keeps_finalizer_while_in_use() {
-        let claim = || held("PersistentVolumeClaim", "c", CLAIM_FINALIZER, json!({}));
+        let claim = || terminating("PersistentVolumeClaim", "c", CLAIM_FINALIZER, json!({}));
         let pod = |node: &str| {
             let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
             object("v1", "Pod", "p", json!({"spec": {"containers": [], "nodeName": node, "volumes": volumes}}))
         };
-        let claims = |what: &str, objects: Vec<Value>, expect: &[&str]| {
-            check(what, &World::of(objects), &Protection, "d/c", expect);
+
+        let check_claim = |case: &str, objects: Vec<Value>, expected: &[&str]| {
+            check(case, &World::of(objects), &Protection, "d/c", expected);
         };
-        let goes = ["update persistentvolumeclaims d/c metadata.finalizers=[\"x\"]"];
-        claims("unused", vec![claim()], &goes);
-        claims("a pod does", vec![claim(), pod("n")], &[]);
-        claims("a pod would like to", vec![claim(), pod("")], &goes);
+        let released = ["update persistentvolumeclaims d/c metadata.finalizers=[\"x\"]"];
+
+        check_claim("unused", vec![claim()], &released);
+        check_claim("used by a scheduled pod", vec![claim(), pod("n")], &[]);
+        check_claim("referenced by an unscheduled pod", vec![claim(), pod("")], &released);
+
         let live = |finalizers: &[&str]| {
             vec![object("v1", "PersistentVolumeClaim", "c", json!({"metadata": {"finalizers": finalizers}}))]
         };
-        claims("it is not deleted", live(&[CLAIM_FINALIZER]), &[]);
-        claims("it lost the finalizer", live(&[]), &[&goes[0].replace("\"x", &format!("\"{CLAIM_FINALIZER}"))]);
-        let volume = |phase: &str| held("PersistentVolume", "v", VOLUME_FINALIZER, json!({"status": {"phase": phase}}));
+
+        check_claim("it is not deleted", live(&[CLAIM_FINALIZER]), &[]);
+        check_claim(
+            "it lost the finalizer",
+            live(&[]),
+            &[&released[0].replace("\"x", &format!("\"{CLAIM_FINALIZER}"))],
+        );
+
+        let volume =
+            |phase: &str| terminating("PersistentVolume", "v", VOLUME_FINALIZER, json!({"status": {"phase": phase}}));
         check("a volume in use", &World::of([volume("Bound")]), &Protection, "v", &[]);
-        let goes = ["update persistentvolumes v metadata.finalizers=[\"x\"]"];
-        check("and one that is not", &World::of([volume("Released")]), &Protection, "v", &goes);
+
+        let released = ["update persistentvolumes v metadata.finalizers=[\"x\"]"];
+        check("a released volume", &World::of([volume("Released")]), &Protection, "v", &released);
+
         let mut world = World::of([claim(), pod("n")]);
-        let gone = world.remove(&pod("n"));
-        assert_eq!(world.affected_keys(&Protection, &gone), "d/c");
+        let removal = world.remove(&pod("n"));
+        assert_eq!(world.affected_keys(&Protection, &removal), "d/c");
     }
 
     #[test]
@@ -142,7 +154,7 @@ mod tests {
             let metadata = json!({"uid": "p", "deletionTimestamp": "1970-01-01T00:16:39Z", "deletionGracePeriodSeconds": grace_seconds});
             let spec = json!({"nodeName": "n", "volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]});
             let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": owner, "uid": owner, "controller": true}]);
-            let mut world = World::of([held(
+            let mut world = World::of([terminating(
                 "PersistentVolumeClaim",
                 "p-v",
                 CLAIM_FINALIZER,

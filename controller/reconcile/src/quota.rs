@@ -169,19 +169,21 @@ mod tests {
     fn recounts_only_when_usage_can_change() {
         let hard = json!({"pods": "3", "count/deployments.apps": "1"});
         let mut world = World::of([object("v1", "ResourceQuota", "q", json!({"spec": {"hard": hard}}))]);
-        let mut check = |what: &str, object: Value, expect: &str| {
+        let mut check = |case: &str, object: Value, expected: &str| {
             let change = world.put(object);
-            assert_eq!(world.affected_keys(&Quota, &change), expect, "{what}");
+            assert_eq!(world.affected_keys(&Quota, &change), expected, "{case}");
         };
+
         let pod =
             |phase: &str| object("v1", "Pod", "p", json!({"spec": {"containers": []}, "status": {"phase": phase}}));
         check("a pod", pod("Running"), "d/q");
-        check("it ends", pod("Failed"), "d/q");
+        check("the pod terminates", pod("Failed"), "d/q");
         check("an event", object("v1", "Event", "e", json!({})), "");
+
         let web = |replicas: i32| object("apps/v1", "Deployment", "web", json!({"spec": {"replicas": replicas}}));
-        check("one that is counted", web(1), "d/q");
-        check("it changes", web(2), "");
-        check("elsewhere", object("v1", "Pod", "e/p", json!({"spec": {"containers": []}})), "");
+        check("a counted Deployment", web(1), "d/q");
+        check("the Deployment is scaled", web(2), "");
+        check("a pod in another namespace", object("v1", "Pod", "e/p", json!({"spec": {"containers": []}})), "");
         check("another limit", object("v1", "ResourceQuota", "q", json!({"spec": {"hard": {"pods": "4"}}})), "d/q");
     }
 
@@ -192,6 +194,7 @@ mod tests {
             let resource = Resource::new("", "v1", plural);
             view.apply(&resource, &Key::new("d", name), Some(object.to_string().as_bytes())).unwrap();
         };
+
         let meta = |name: &str| json!({"name": name, "namespace": "d", "uid": name});
         put(
             "resourcequotas",
@@ -200,10 +203,12 @@ mod tests {
                 "requests.storage": "9Gi", "fast.storageclass.storage.k8s.io/requests.storage": "5Gi",
                 "fast.storageclass.storage.k8s.io/persistentvolumeclaims": "3"}}}),
         );
+
         for (name, class) in [("c1", json!("fast")), ("c2", Value::Null)] {
             let spec = json!({"storageClassName": class, "resources": {"requests": {"storage": "2Gi"}}});
             put("persistentvolumeclaims", name, json!({"metadata": meta(name), "spec": spec}));
         }
+
         put("secrets", "s", json!({"metadata": meta("s")}));
         let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "250m"}}}]});
         put("pods", "p", json!({"metadata": meta("p"), "spec": spec}));
@@ -227,7 +232,7 @@ mod tests {
         };
         let plan = Quota.plan(&context, &Key::new("d", "q"));
         let [Action::Update { object, .. }] = plan.actions.as_slice() else { panic!("{plan:?}") };
-        let expect = json!({
+        let expected = json!({
             "fast.storageclass.storage.k8s.io/persistentvolumeclaims": "1",
             "fast.storageclass.storage.k8s.io/requests.storage": "2Gi",
             "pods": "1",
@@ -235,7 +240,8 @@ mod tests {
             "requests.storage": "4Gi",
             "secrets": "1",
         });
-        assert_eq!(object["status"]["used"], expect);
+
+        assert_eq!(object["status"]["used"], expected);
     }
 
     #[test]

@@ -60,8 +60,14 @@ mod tests {
     /// Each controller tries to create pods, and all of them are rejected.
     #[test]
     fn every_pod_owner_reports_rejection_once() {
-        let check = |name: &str, api_version: &str, kind: &str| {
-            let by_name = |one: &&&dyn Controller| one.name() == name;
+        for (name, api_version, kind) in [
+            ("replicaset", "apps/v1", "ReplicaSet"),
+            ("replicationcontroller", "v1", "ReplicationController"),
+            ("statefulset", "apps/v1", "StatefulSet"),
+            ("daemonset", "apps/v1", "DaemonSet"),
+            ("job", "batch/v1", "Job"),
+        ] {
+            let by_name = |candidate: &&&dyn Controller| candidate.name() == name;
             let controller = *CONTROLLERS.iter().find(by_name).unwrap();
             let labels = json!({"matchLabels": {"a": "b"}});
             let selector = if name == "replicationcontroller" { labels["matchLabels"].clone() } else { labels };
@@ -70,24 +76,22 @@ mod tests {
                 json!({"replicas": 2, "parallelism": 2, "completions": 2, "selector": selector, "template": template});
             let node = object("v1", "Node", "n", json!({}));
             let mut world = World::of([object(api_version, kind, "s", json!({"spec": spec})), node]);
-            if let Some(begun) = status(&world.plan(controller, "d/s").actions) {
-                world.put(begun);
+
+            if let Some(initial_status) = status(&world.plan(controller, "d/s").actions) {
+                world.put(initial_status);
             }
-            let refused =
+            let on_rejected =
                 |world: &World, error: &str| controller.on_rejected(&world.context(), &Key::new("d", "s"), error);
-            let existing = refused(&world, "pods \"s-x1\" is forbidden");
-            let lines = world.lines(&crate::Plan { actions: existing.clone(), again_at: None });
-            let expect = format!("warning {kind} d/s FailedCreate: Error creating: pods \"s-x1\" is forbidden");
-            assert_eq!(lines[1], expect, "{name}: {lines:#?}");
-            world.put(status(&existing).unwrap());
-            assert_eq!(refused(&world, "pods \"s-x2\" is forbidden"), [], "{name} reports it once");
+            let actions = on_rejected(&world, "pods \"s-x1\" is forbidden");
+            let lines = world.lines(&crate::Plan { actions: actions.clone(), again_at: None });
+            let expected = format!("warning {kind} d/s FailedCreate: Error creating: pods \"s-x1\" is forbidden");
+
+            assert_eq!(lines[1], expected, "{name}: {lines:#?}");
+            world.put(status(&actions).unwrap());
+            assert_eq!(on_rejected(&world, "pods \"s-x2\" is forbidden"), [], "{name} reports it once");
+
             let next = status(&world.plan(controller, "d/s").actions);
             assert_eq!(next, None, "{name}: the condition stays, and missing pods are not counted");
-        };
-        check("replicaset", "apps/v1", "ReplicaSet");
-        check("replicationcontroller", "v1", "ReplicationController");
-        check("statefulset", "apps/v1", "StatefulSet");
-        check("daemonset", "apps/v1", "DaemonSet");
-        check("job", "batch/v1", "Job");
+        }
     }
 }

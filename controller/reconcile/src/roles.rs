@@ -76,32 +76,39 @@ mod tests {
         object(V1, "ClusterRole", name, json!({"metadata": {"labels": labels}, "rules": rules}))
     }
 
-    fn sum(resources: &[&str]) -> Value {
-        let mut sum = role("sum", json!({"to": "sum"}), resources);
+    fn aggregate(resources: &[&str]) -> Value {
+        let mut aggregate = role("sum", json!({"to": "sum"}), resources);
         let selectors = json!([{"matchLabels": {"to": "sum"}}, {"matchLabels": {"also": "sum"}}]);
-        sum["aggregationRule"] = json!({"clusterRoleSelectors": selectors});
-        sum
+        aggregate["aggregationRule"] = json!({"clusterRoleSelectors": selectors});
+        aggregate
     }
 
     #[test]
     fn aggregates_rules_of_selected_roles() {
-        let (a, b) =
-            (role("a", json!({"to": "sum"}), &["pods"]), role("b", json!({"also": "sum"}), &["pods", "nodes"]));
+        let a = role("a", json!({"to": "sum"}), &["pods"]);
+        let b = role("b", json!({"also": "sum"}), &["pods", "nodes"]);
         let other = role("other", json!({"to": "nobody"}), &["secrets"]);
         let rule = |resource: &str| format!(r#"{{"resources":["{resource}"],"verbs":["get"]}}"#);
-        let both = format!("patch clusterroles sum rules=[{},{}]", rule("pods"), rule("nodes"));
-        let all = [a.clone(), b.clone(), other.clone()];
-        let with = |sum: Value| World::of(all.iter().cloned().chain([sum]));
-        check("nothing in it yet", &with(sum(&[])), &Roles, "sum", &[&both]);
-        check("whole", &with(sum(&["pods", "nodes"])), &Roles, "sum", &[]);
-        check("by hand", &with(sum(&["secrets"])), &Roles, "sum", &[&both]);
-        check("no part left", &World::of([other, sum(&["pods"])]), &Roles, "sum", &["patch clusterroles sum rules=[]"]);
-        check("no sum", &World::of(all.clone()), &Roles, "a", &[]);
+        let patch_line = format!("patch clusterroles sum rules=[{},{}]", rule("pods"), rule("nodes"));
+        let roles = [a.clone(), b.clone(), other.clone()];
+        let world_with = |aggregate: Value| World::of(roles.iter().cloned().chain([aggregate]));
+
+        check("no rules yet", &world_with(aggregate(&[])), &Roles, "sum", &[&patch_line]);
+        check("up to date", &world_with(aggregate(&["pods", "nodes"])), &Roles, "sum", &[]);
+        check("manually edited rules", &world_with(aggregate(&["secrets"])), &Roles, "sum", &[&patch_line]);
+        check(
+            "no selected role remains",
+            &World::of([other, aggregate(&["pods"])]),
+            &Roles,
+            "sum",
+            &["patch clusterroles sum rules=[]"],
+        );
+        check("not an aggregated role", &World::of(roles.clone()), &Roles, "a", &[]);
     }
 
     #[test]
     fn any_role_change_enqueues_aggregated_roles() {
-        let mut world = World::of([sum(&[])]);
+        let mut world = World::of([aggregate(&[])]);
         let change = world.put(role("a", json!({}), &[]));
         assert_eq!(world.affected_keys(&Roles, &change), "sum");
     }

@@ -76,12 +76,13 @@ mod tests {
 
     #[test]
     fn deletes_expired_tokens() {
-        let check = |kind: &str, end: Option<&str>, deleted: bool, again: bool| {
+        let check = |kind: &str, expiration: Option<&str>, deleted: bool, requeued: bool| {
             let mut view = View::default();
             let mut secret =
                 json!({"metadata": {"name": "t", "namespace": NAMESPACE, "uid": "u"}, "type": kind, "data": {}});
-            if let Some(end) = end {
-                secret["data"]["expiration"] = json!(k8s_openapi::ByteString(end.into()));
+
+            if let Some(expiration) = expiration {
+                secret["data"]["expiration"] = json!(k8s_openapi::ByteString(expiration.into()));
             }
             let key = Key::new(NAMESPACE, "t");
             view.apply(&Resource::new("", "v1", "secrets"), &key, Some(secret.to_string().as_bytes())).unwrap();
@@ -107,8 +108,10 @@ mod tests {
                 &key,
             );
             let deletes = plan.actions.iter().any(|a| matches!(a, Action::Delete { .. }));
-            assert_eq!((deletes, plan.again_at.is_some()), (deleted, again), "{kind} {end:?}");
+
+            assert_eq!((deletes, plan.again_at.is_some()), (deleted, requeued), "{kind} {expiration:?}");
         };
+
         check(TYPE, Some("2025-12-31T22:59:59Z"), true, false);
         check(TYPE, Some("2025-12-31T23:00:00Z"), true, false);
         check(TYPE, Some("2025-12-31T23:00:01Z"), false, true);

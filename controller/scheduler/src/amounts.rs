@@ -170,20 +170,35 @@ mod tests {
 
     #[test]
     fn pod_requests_are_its_peak_usage() {
-        let check = |spec: Value, expect: Value| {
+        let check = |spec: Value, expected: Value| {
             let spec: PodSpec = skiff_json::from_value(spec).unwrap();
             let found: BTreeMap<_, _> = Amounts::requested_by(&spec).iter().map(|(k, v)| (k.to_owned(), v)).collect();
-            assert_eq!(json!(found), expect);
+            assert_eq!(json!(found), expected);
         };
-        let of = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+
+        let container = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
         let sidecar =
             |cpu: &str| json!({"name": "s", "restartPolicy": "Always", "resources": {"requests": {"cpu": cpu}}});
-        check(json!({"containers": [of("100m"), of("1")]}), json!({"cpu": 1100}));
-        check(json!({"containers": [of("1")], "initContainers": [of("3"), of("2")]}), json!({"cpu": 3000}));
-        check(json!({"containers": [of("1")], "initContainers": [sidecar("1"), of("2")]}), json!({"cpu": 3000}));
-        check(json!({"containers": [of("1")], "initContainers": [of("2"), sidecar("2")]}), json!({"cpu": 3000}));
-        check(json!({"containers": [of("1")], "overhead": {"cpu": "0.25"}}), json!({"cpu": 1250}));
-        check(json!({"containers": [of("1"), of("1")], "resources": {"requests": {"cpu": "3"}}}), json!({"cpu": 3000}));
+
+        check(json!({"containers": [container("100m"), container("1")]}), json!({"cpu": 1100}));
+        check(
+            json!({"containers": [container("1")], "initContainers": [container("3"), container("2")]}),
+            json!({"cpu": 3000}),
+        );
+        check(
+            json!({"containers": [container("1")], "initContainers": [sidecar("1"), container("2")]}),
+            json!({"cpu": 3000}),
+        );
+        check(
+            json!({"containers": [container("1")], "initContainers": [container("2"), sidecar("2")]}),
+            json!({"cpu": 3000}),
+        );
+        check(json!({"containers": [container("1")], "overhead": {"cpu": "0.25"}}), json!({"cpu": 1250}));
+        check(
+            json!({"containers": [container("1"), container("1")], "resources": {"requests": {"cpu": "3"}}}),
+            json!({"cpu": 3000}),
+        );
+
         let limits = json!({"name": "c", "resources": {"limits": {"cpu": "2", "a.example/gpu": "1", "memory": "1Ki"},
             "requests": {"cpu": "0.5m"}}});
         check(json!({"containers": [limits]}), json!({"cpu": 1, "memory": 1024, "a.example/gpu": 1}));
@@ -195,6 +210,7 @@ mod tests {
         let mut sums = Sums::default();
         sums.add(&huge, 1000);
         sums.add(&huge, -1000);
+
         assert_eq!(sums, Sums::default());
     }
 }

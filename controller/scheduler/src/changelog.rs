@@ -63,10 +63,12 @@ mod tests {
         let mut log = Changelog::default();
         let read = |log: &Changelog<i32>, from| log.since(from).map(Iterator::collect::<Vec<_>>);
         (0..4).for_each(|n| log.push(n, 3));
+
         assert_eq!(
             (log.end(), read(&log, 0), read(&log, 1), read(&log, 4)),
             (4, None, Some(vec![1, 2, 3]), Some(vec![]))
         );
+
         log.push_everything();
         assert_eq!((read(&log, 4), read(&log, log.end())), (None, Some(vec![])));
     }

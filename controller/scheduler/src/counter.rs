@@ -240,19 +240,22 @@ mod tests {
 
     #[test]
     fn tracks_the_emptiest_domain() {
-        let (a, b) = (DomainId::new(0), DomainId::new(1));
+        let a = DomainId::new(0);
+        let b = DomainId::new(1);
         let mut domains = Domains::default();
-        let mut check = |step: &dyn Fn(&mut Domains), expect: (usize, u32)| {
+
+        let mut check = |step: &dyn Fn(&mut Domains), expected: (usize, u32)| {
             step(&mut domains);
-            assert_eq!((domains.len(), domains.fewest()), expect, "{domains:?}");
+            assert_eq!((domains.len(), domains.fewest()), expected, "{domains:?}");
         };
-        check(&|d| d.node(a, true), (1, 0));
-        check(&|d| d.pods(a, 0, 1), (1, 1));
-        check(&|d| d.node(b, true), (2, 0));
-        check(&|d| d.pods(b, 0, 3), (2, 1));
-        check(&|d| d.node(a, false), (1, 3));
-        check(&|d| d.node(a, true), (2, 1));
-        check(&|d| d.pods(a, 1, 0), (2, 0));
-        check(&|d| d.node(b, false), (1, 0));
+
+        check(&|domains| domains.node(a, true), (1, 0));
+        check(&|domains| domains.pods(a, 0, 1), (1, 1));
+        check(&|domains| domains.node(b, true), (2, 0));
+        check(&|domains| domains.pods(b, 0, 3), (2, 1));
+        check(&|domains| domains.node(a, false), (1, 3));
+        check(&|domains| domains.node(a, true), (2, 1));
+        check(&|domains| domains.pods(a, 1, 0), (2, 0));
+        check(&|domains| domains.node(b, false), (1, 0));
     }
 }

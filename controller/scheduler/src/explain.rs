@@ -161,13 +161,14 @@ mod tests {
 
     #[test]
     fn message_for_unmet_requirement() {
-        let rest = "no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.";
-        let check = |lack: Unmet, expect: &str| {
-            assert_eq!(unmet_message(2, &lack), format!("0/2 nodes are available: {expect}. {rest}"));
-        };
-        check(Unmet::Claim("data".into()), "persistentvolumeclaim \"data\" not found");
-        check(Unmet::Binding, "pod has unbound immediate PersistentVolumeClaims");
-        check(Unmet::Volume, "2 node(s) didn't find available persistent volumes to bind");
+        let suffix = "no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.";
+        for (unmet, expected) in [
+            (Unmet::Claim("data".into()), "persistentvolumeclaim \"data\" not found"),
+            (Unmet::Binding, "pod has unbound immediate PersistentVolumeClaims"),
+            (Unmet::Volume, "2 node(s) didn't find available persistent volumes to bind"),
+        ] {
+            assert_eq!(unmet_message(2, &unmet), format!("0/2 nodes are available: {expected}. {suffix}"));
+        }
     }
 
     #[test]
@@ -180,10 +181,11 @@ mod tests {
 
     #[test]
     fn message_matches_kube_scheduler() {
-        let check = |total, counts: &[(&str, usize)], helpful, expect: &str| {
+        let check = |total, counts: &[(&str, usize)], helpful, expected: &str| {
             let counts = counts.iter().map(|(reason, n)| format!("{n} {reason}")).collect();
-            assert_eq!(message(total, counts, helpful), expect);
+            assert_eq!(message(total, counts, helpful), expected);
         };
+
         check(0, &[], 0, "no nodes available to schedule pods");
         check(
             12,

@@ -106,16 +106,17 @@ mod tests {
 
     #[test]
     fn derives_pod_placement() {
-        let check = |change: Value, expect: Option<Placement>| {
+        let check = |change: Value, expected: Option<Placement>| {
             let mut pod =
                 json!({"metadata": {"name": "p"}, "spec": {"containers": []}, "status": {"phase": "Pending"}});
             for (part, fields) in change.as_object().unwrap() {
                 fields.as_object().unwrap().iter().for_each(|(k, v)| pod[part][k] = v.clone());
             }
             let facts = PodFacts::of(&crate::tests::read(&pod), &View::default());
-            assert_eq!(facts.map(|f| f.placement), expect, "{change}");
+            assert_eq!(facts.map(|f| f.placement), expected, "{change}");
         };
-        let on = |ending| Some(Placement::On { node: "n".into(), ending });
+
+        let on_node = |ending| Some(Placement::On { node: "n".into(), ending });
         let ending = json!({"deletionTimestamp": "2020-01-01T00:00:00Z"});
         check(json!({}), Some(Placement::Waiting));
         check(json!({"spec": {"nodeName": ""}}), Some(Placement::Waiting));
@@ -124,20 +125,22 @@ mod tests {
         check(json!({"spec": {"schedulingGates": [{"name": "g"}]}}), None);
         check(json!({"status": {"phase": "Failed"}}), None);
         check(json!({"metadata": ending}), None);
-        check(json!({"spec": {"nodeName": "n"}}), on(false));
-        check(json!({"spec": {"nodeName": "n", "schedulerName": "another"}}), on(false));
-        check(json!({"spec": {"nodeName": "n"}, "metadata": ending}), on(true));
+        check(json!({"spec": {"nodeName": "n"}}), on_node(false));
+        check(json!({"spec": {"nodeName": "n", "schedulerName": "another"}}), on_node(false));
+        check(json!({"spec": {"nodeName": "n"}, "metadata": ending}), on_node(true));
         check(json!({"spec": {"nodeName": "n"}, "status": {"phase": "Succeeded"}}), None);
     }
 
     #[test]
     fn reads_node_allocatable() {
-        let check = |node: Value, expect: Option<(i64, i64, bool)>| {
+        let check = |node: Value, expected: Option<(i64, i64, bool)>| {
             let facts = NodeFacts::of(&skiff_json::from_value(node.clone()).unwrap());
-            assert_eq!(facts.map(|f| (f.allocatable.get("cpu"), f.pods_max, f.cordoned)), expect, "{node}");
+            assert_eq!(facts.map(|f| (f.allocatable.get("cpu"), f.pods_max, f.cordoned)), expected, "{node}");
         };
+
         check(json!({"metadata": {}}), Some((0, 0, false)));
         check(json!({"status": {"capacity": {"cpu": "2", "pods": "9"}}}), Some((2000, 9, false)));
+
         let both = json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "1", "pods": "3"}});
         check(json!({"status": both, "spec": {"unschedulable": true}}), Some((1000, 3, true)));
         check(json!({"metadata": {"deletionTimestamp": "2020-01-01T00:00:00Z"}}), None);

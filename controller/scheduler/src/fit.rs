@@ -194,7 +194,7 @@ mod tests {
         PodFacts::of(&crate::tests::read(&pod), &skiff_view::View::default()).unwrap().class
     }
 
-    fn asks(requests: Value) -> Value {
+    fn requesting(requests: Value) -> Value {
         json!({"containers": [{"name": "c", "resources": {"requests": requests}}]})
     }
 
@@ -205,38 +205,45 @@ mod tests {
         let facts = NodeFacts::of(&skiff_json::from_value(node).unwrap()).unwrap();
         let mut nodes = Nodes::default();
         let id = nodes.find_or_insert("n");
+
         nodes.set(id, Some(Arc::new(facts)));
-        let there =
+        let running =
             class(json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1", "a.example/gpu": "1"}},
             "ports": [{"containerPort": 80, "hostPort": 80, "hostIP": "10.0.0.1"}]}]}));
         let node = &mut nodes.slab[id];
-        node.requested.add(&there.requests, 1);
+
+        node.requested.add(&running.requests, 1);
         node.pods = 1;
-        node.ports.insert(there.ports[0].clone(), 1);
-        let (class, mut found) = (class(pod), Vec::new());
+        node.ports.insert(running.ports[0].clone(), 1);
+        let class = class(pod);
+        let mut found = Vec::new();
         let fits = check(node, &class, |reason| found.push(format!("{reason:?}")));
+
         assert_eq!(fits, found.is_empty());
         nodes.outline(id);
         assert!(
             nodes.outlines[id.index()].has_capacity(&class.requests) || !fits,
             "an outline never rejects a pod that fits"
         );
+
         found
     }
 
     #[test]
     fn first_failing_filter_gives_the_reasons() {
-        let check = |spec: Value, pod: Value, expect: &[&str]| {
-            assert_eq!(reasons(spec.clone(), pod.clone()), expect, "{spec} {pod}");
+        let check = |spec: Value, pod: Value, expected: &[&str]| {
+            assert_eq!(reasons(spec.clone(), pod.clone()), expected, "{spec} {pod}");
         };
         let port = |address: &str, number: i32| json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": number, "hostIP": address}]}]});
-        let anything = json!({"tolerations": [{"operator": "Exists"}]});
+        let tolerates_all = json!({"tolerations": [{"operator": "Exists"}]});
         let tainted = |effect: &str| json!({"taints": [{"key": "k", "effect": effect}]});
+
         check(json!({}), json!({}), &[]);
         check(json!({"unschedulable": true}), json!({"nodeSelector": {"disk": "hdd"}}), &["Cordoned"]);
-        check(json!({"unschedulable": true}), anything.clone(), &[]);
+        check(json!({"unschedulable": true}), tolerates_all.clone(), &[]);
         check(tainted("NoExecute"), json!({"nodeSelector": {"disk": "hdd"}}), &["Taint"]);
-        check(tainted("NoExecute"), anything, &[]);
+        check(tainted("NoExecute"), tolerates_all, &[]);
+
         let keys = ["k", "node.kubernetes.io/disk-pressure"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
         check(json!({"taints": keys}), json!({}), &["Pressure(\"disk space\")"]);
         check(tainted("PreferNoSchedule"), json!({}), &[]);
@@ -246,15 +253,15 @@ mod tests {
         check(json!({}), port("10.0.0.1", 80), &["Ports"]);
         check(json!({}), port("10.0.0.2", 80), &[]);
         check(json!({}), port("10.0.0.1", 81), &[]);
-        check(json!({}), asks(json!({"cpu": "1", "memory": "1Gi"})), &[]);
-        check(json!({}), asks(json!({"cpu": "1001m"})), &["Insufficient(\"cpu\")"]);
+        check(json!({}), requesting(json!({"cpu": "1", "memory": "1Gi"})), &[]);
+        check(json!({}), requesting(json!({"cpu": "1001m"})), &["Insufficient(\"cpu\")"]);
         check(
             json!({}),
-            asks(json!({"cpu": "3", "memory": "2Gi"})),
+            requesting(json!({"cpu": "3", "memory": "2Gi"})),
             &["NeverEnough(\"cpu\")", "NeverEnough(\"memory\")"],
         );
-        check(json!({}), asks(json!({"a.example/gpu": "1"})), &["Insufficient(\"a.example/gpu\")"]);
-        check(json!({}), asks(json!({"a.example/fpga": "1"})), &["NeverEnough(\"a.example/fpga\")"]);
-        check(json!({}), asks(json!({"cpu": "0", "a.example/fpga": "0"})), &[]);
+        check(json!({}), requesting(json!({"a.example/gpu": "1"})), &["Insufficient(\"a.example/gpu\")"]);
+        check(json!({}), requesting(json!({"a.example/fpga": "1"})), &["NeverEnough(\"a.example/fpga\")"]);
+        check(json!({}), requesting(json!({"cpu": "0", "a.example/fpga": "0"})), &[]);
     }
 }

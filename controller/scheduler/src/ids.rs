@@ -170,7 +170,9 @@ mod tests {
     #[test]
     fn reuses_freed_ids() {
         let mut slab = Slab::<PodId, _>::default();
-        let (a, b) = (slab.insert("a"), slab.insert("b"));
+        let a = slab.insert("a");
+        let b = slab.insert("b");
+
         assert_eq!((slab.remove(a), slab.remove(a), slab.len()), (Some("a"), None, 1));
         assert_eq!(slab.insert("c"), a);
         assert_eq!((slab[a], slab[b], slab.len(), slab.bound()), ("c", "b", 2, 2));

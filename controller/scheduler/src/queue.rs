@@ -225,18 +225,23 @@ mod tests {
     }
 
     #[test]
-    fn priority_then_age_then_name() {
+    fn orders_by_priority_then_age_then_name() {
         let mut queue = Queue::default();
-        let (low, high, other) = (Id::new(0), Id::new(1), Id::new(2));
+        let low = Id::new(0);
+        let high = Id::new(1);
+        let other = Id::new(2);
+
         for (class, priority, created, name, pod) in
             [(low, 0, 1, "old", 0), (low, 0, 3, "new", 1), (other, 0, 2, "b", 2), (high, 5, 9, "urgent", 3)]
         {
             queue.add(class, priority, arrival(created, name, pod));
         }
-        let mut check = |class: ClassId, gone: &Arrival| {
-            assert_eq!(queue.first(), Some((class, gone.pod)));
-            queue.remove(class, gone);
+
+        let mut check = |class: ClassId, next: &Arrival| {
+            assert_eq!(queue.first(), Some((class, next.pod)));
+            queue.remove(class, next);
         };
+
         check(high, &arrival(9, "urgent", 3));
         check(low, &arrival(1, "old", 0));
         check(other, &arrival(2, "b", 2));
@@ -249,27 +254,31 @@ mod tests {
         let mut queue = Queue::default();
         let class = Id::new(0);
         queue.add(class, 0, arrival(0, "p", 0));
-        let mut waits = Vec::new();
+        let mut delays = Vec::new();
+
         for _ in 0..6 {
             queue.park(class, Duration::ZERO, 7, "why".into());
             assert_eq!(queue.first(), None);
             queue.unreported.clear();
             assert_eq!(queue.next_due(7), Some(PARKED_MAX));
-            waits.push(queue.next_due(8).unwrap().as_secs());
+            delays.push(queue.next_due(8).unwrap().as_secs());
             queue.unpark(class);
         }
-        assert_eq!(waits, [0, 1, 2, 4, 8, 10]);
+
+        assert_eq!(delays, [0, 1, 2, 4, 8, 10]);
         queue.placed(class);
         queue.park(class, Duration::ZERO, 7, "why".into());
         queue.add(class, 0, arrival(1, "behind", 1));
         assert_eq!((queue.first(), queue.message(class).map(|m| &**m)), (None, Some("why")));
-        let mut told = Vec::new();
+
+        let mut reported = Vec::new();
         for _ in 0..3 {
-            told.extend(queue.next_unreported());
+            reported.extend(queue.next_unreported());
             queue.unpark(class);
             // The message changes before all pods have been reported.
             queue.park(class, Duration::ZERO, 7, "another".into());
         }
-        assert_eq!(told, [Id::new(0), Id::new(1), Id::new(0)]);
+
+        assert_eq!(reported, [Id::new(0), Id::new(1), Id::new(0)]);
     }
 }

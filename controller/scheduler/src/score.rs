@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn compares_fields_in_priority_order() {
-        let plain = Score {
+        let baseline = Score {
             affinity: Reverse(0),
             soft_taints: 1,
             crowding: 1,
@@ -110,7 +110,7 @@ mod tests {
             images: Reverse(1),
             rank: 1,
         };
-        let rising: [fn(&mut Score); 9] = [
+        let penalties: [fn(&mut Score); 9] = [
             |s| s.affinity.0 -= 1,
             |s| s.soft_taints += 1,
             |s| s.crowding += 1,
@@ -121,37 +121,48 @@ mod tests {
             |s| s.images.0 -= 1,
             |s| s.rank += 1,
         ];
+
         // A worse field outweighs all later fields.
-        for (i, worsen) in rising.iter().enumerate() {
-            let mut score = plain;
+        for (i, worsen) in penalties.iter().enumerate() {
+            let mut score = baseline;
             worsen(&mut score);
+
             if i < 1 {
                 score.soft_taints = 0
             }
+
             if i < 2 {
                 score.crowding = 0
             }
+
             if i < 3 {
                 score.siblings = 0
             }
+
             if i < 4 {
                 score.neighbours = 0
             }
+
             if i < 5 {
                 score.load = 0
             }
+
             if i < 6 {
                 score.pods = 0
             }
+
             if i < 7 {
                 score.images.0 = 2
             }
+
             if i < 8 {
                 score.rank = 0
             }
-            assert!(plain < score, "field {i}: {score:?}");
+
+            assert!(baseline < score, "field {i}: {score:?}");
         }
-        assert!(plain.plus(TopologyScore { affinity: 1, crowding: 5, neighbours: 5 }) < plain);
-        assert!(plain.plus(TopologyScore { neighbours: 1, ..TopologyScore::default() }) > plain);
+
+        assert!(baseline.plus(TopologyScore { affinity: 1, crowding: 5, neighbours: 5 }) < baseline);
+        assert!(baseline.plus(TopologyScore { neighbours: 1, ..TopologyScore::default() }) > baseline);
     }
 }

@@ -288,6 +288,7 @@ mod tests {
         let command = Command { origin: 7, sequence: 8, fence: 9, kind };
         let proposal = Proposal::new(command.clone());
         assert_eq!(Proposal::decode(proposal.encoded.clone()).unwrap().command, command);
+
         let mut batch = Vec::new();
         push_to_batch(&mut batch, &proposal.encoded);
         push_to_batch(&mut batch, &proposal.encoded);
@@ -307,6 +308,7 @@ mod tests {
             bounds,
             ..Default::default()
         };
+
         check(CommandKind::Txn(Txn {
             compare: vec![
                 Compare::mod_revision("a", 7),

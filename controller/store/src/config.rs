@@ -295,6 +295,7 @@ mod tests {
             assert_eq!(read_identity(&disk).unwrap(), (0xc1, 7));
             assert_eq!(read_seeds(&disk).unwrap(), seeds);
         };
+
         check(&[]);
         check(&[seed(1), seed(2)]);
     }

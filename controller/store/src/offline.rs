@@ -400,6 +400,7 @@ mod tests {
         let base = temporary.path().to_owned();
         let dir = base.join("store");
         init_data_dir(&dir, with_a_removed_member(), 7, 1).unwrap();
+
         assert_eq!(read_dir(&dir).unwrap().machine.removed_keys, ["gone"]);
         recover(&dir, None, true).unwrap();
         let machine = read_dir(&dir).unwrap().machine;

@@ -89,15 +89,16 @@ mod tests {
 
     #[test]
     fn between_stays_within_bounds() {
-        let check = |value: u64, (low, high): (u32, u32), expect: u32| {
+        for (value, (low, high), expected) in [
+            (0, (30000, 32767), 30000),
+            (2767, (30000, 32767), 32767),
+            (2768, (30000, 32767), 30000),
+            (u64::MAX, (0, u32::MAX), u32::MAX),
+            (5, (7, 7), 7),
+            (5, (7, 6), 7),
+        ] {
             let environment = Environment::new(Arc::new(System), Arc::new(FixedEntropy(value)));
-            assert_eq!(environment.between(low, high), expect, "{value} in {low}..={high}");
-        };
-        check(0, (30000, 32767), 30000);
-        check(2767, (30000, 32767), 32767);
-        check(2768, (30000, 32767), 30000);
-        check(u64::MAX, (0, u32::MAX), u32::MAX);
-        check(5, (7, 7), 7);
-        check(5, (7, 6), 7);
+            assert_eq!(environment.between(low, high), expected, "{value} in {low}..={high}");
+        }
     }
 }

@@ -176,16 +176,20 @@ mod tests {
         let token = signer.sign(&json!({"iss": "https://kubernetes.default.svc", "exp": 100, "sub": "x"}));
         assert_eq!(signer.verify(&token, 50).unwrap()["sub"], "x");
         assert_eq!(signer.verify(&token, 100), Err(TokenError::Expired));
-        let other = TokenSigner::generate("https://kubernetes.default.svc");
-        assert_eq!(other.verify(&token, 50), Err(TokenError::Signature));
-        let mut torn = token.clone();
-        torn.replace_range(10..11, if &token[10..11] == "A" { "B" } else { "A" });
-        assert!(signer.verify(&torn, 50).is_err());
+
+        let other_signer = TokenSigner::generate("https://kubernetes.default.svc");
+        assert_eq!(other_signer.verify(&token, 50), Err(TokenError::Signature));
+
+        let mut tampered = token.clone();
+        tampered.replace_range(10..11, if &token[10..11] == "A" { "B" } else { "A" });
+        assert!(signer.verify(&tampered, 50).is_err());
         assert_eq!(signer.verify("abc", 50), Err(TokenError::Malformed));
+
         for exp in [json!(null), json!("2100"), json!(1e300), json!(u64::MAX), json!(-1)] {
-            let odd = signer.sign(&json!({"iss": "https://kubernetes.default.svc", "exp": exp, "sub": "x"}));
-            assert_eq!(signer.verify(&odd, 50), Err(TokenError::Expired), "{exp}");
+            let bad_expiry = signer.sign(&json!({"iss": "https://kubernetes.default.svc", "exp": exp, "sub": "x"}));
+            assert_eq!(signer.verify(&bad_expiry, 50), Err(TokenError::Expired), "{exp}");
         }
+
         assert!(signer.is_own_issuer(&token));
     }
 }

@@ -90,15 +90,16 @@ mod tests {
     #[test]
     fn descriptors_bound_connections() {
         let check = |descriptors: u64, connections: (usize, usize, usize), handshakes: (usize, usize)| {
-            let bounds = ApiLimits::default().with_descriptors(descriptors);
-            let given = (bounds.connections, bounds.connections_per_source, bounds.anonymous_connections());
-            assert_eq!(given, connections, "{descriptors}");
-            assert_eq!((bounds.handshakes, bounds.handshakes_per_source), handshakes, "{descriptors}");
+            let limits = ApiLimits::default().with_descriptors(descriptors);
+            let actual = (limits.connections, limits.connections_per_source, limits.anonymous_connections());
+            assert_eq!(actual, connections, "{descriptors}");
+            assert_eq!((limits.handshakes, limits.handshakes_per_source), handshakes, "{descriptors}");
             assert!(
-                bounds.anonymous_connections() + bounds.handshakes < bounds.connections,
-                "some are left to those we know"
+                limits.anonymous_connections() + limits.handshakes < limits.connections,
+                "some connections are reserved for authenticated clients"
             );
         };
+
         check(1024, (512, 256, 384), (64, 32));
         check(65536, (32768, 2048, 24576), (4096, 1024));
         check(u64::MAX, (32768, 2048, 24576), (4096, 1024));

@@ -71,18 +71,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges() {
+    fn parses_ranges_and_maps_offsets_to_addresses() {
         let cidr: ServiceCidr = "10.43.0.0/16".parse().unwrap();
         assert_eq!((cidr.size(), cidr.nth(10).to_string()), (65536, "10.43.0.10".into()));
         assert_eq!(cidr.offset("10.43.1.0".parse().unwrap()), Some(256));
         assert_eq!(cidr.offset("10.44.0.0".parse().unwrap()), None);
         assert_eq!("10.43.0.0/30".parse::<ServiceCidr>().unwrap().nth(10).to_string(), "10.43.0.10");
-        let vast: ServiceCidr = "fd43::/64".parse().unwrap();
-        assert_eq!((vast.size(), vast.nth(10).to_string()), (1 << 31, "fd43::a".into()));
-        assert_eq!(["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| vast.offset(ip.parse().unwrap())), [Some(1 << 32), None]);
+
+        let ipv6_cidr: ServiceCidr = "fd43::/64".parse().unwrap();
+        assert_eq!((ipv6_cidr.size(), ipv6_cidr.nth(10).to_string()), (1 << 31, "fd43::a".into()));
+        assert_eq!(
+            ["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| ipv6_cidr.offset(ip.parse().unwrap())),
+            [Some(1 << 32), None]
+        );
         assert_eq!(cidr.offset("::a2b:1".parse().unwrap()), None);
-        for bad in ["fd43::/127", "fd43::/200", "10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
-            assert!(bad.parse::<ServiceCidr>().is_err(), "{bad}");
+
+        for invalid in ["fd43::/127", "fd43::/200", "10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
+            assert!(invalid.parse::<ServiceCidr>().is_err(), "{invalid}");
         }
     }
 }

@@ -203,33 +203,41 @@ mod tests {
     #[tokio::test]
     async fn list_is_not_decrypted_or_converted_eagerly() {
         let keys = Keyring::new(EncryptionKeys::generate().unwrap()).unwrap();
-        let sealing = EncryptionAtRest::new(keys, &["secrets".into()]).unwrap();
+        let encryption = EncryptionAtRest::new(keys, &["secrets".into()]).unwrap();
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         config.controllers = false;
-        let store = ObjectStore::new(skiff_store::Store::in_memory().await, sealing);
+        let store = ObjectStore::new(skiff_store::Store::in_memory().await, encryption);
         let server = ApiServer::new(config, store, Arc::new(NoNodes)).unwrap();
+
         server.ready().await;
-        let (client, text) = (server.client(UserInfo::apiserver()), "x".repeat(5000));
+        let client = server.client(UserInfo::apiserver());
+        let text = "x".repeat(5000);
         let secret = json!({"metadata": {"name": "s", "labels": {"a": "b"}}, "stringData": {"a": text}});
         let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "message": text});
+
         for (plural, object) in [("secrets", secret), ("events", event)] {
             let kind = skiff_api::kinds::by_resource("", "v1", plural).unwrap();
             let write = client.create(&kind, "default", object);
             assert!(size_of_val(&write) < 1024, "the write future must be small to avoid stack overflows");
             write.await.unwrap();
         }
+
         let list = async |path: &str| {
             let (path, query) = path.split_once('?').unwrap_or((path, ""));
             let query = Query::parse(query);
             let info = RequestInfo::parse("GET", path, &query).unwrap();
-            let (user, body, agent) = (UserInfo::apiserver(), Body::Empty, String::new());
+            let user = UserInfo::apiserver();
+            let body = Body::Empty;
+            let agent = String::new();
             let mut call =
                 call(server.kinds().now(), RequestParts { user, info, query, body, agent, fence: None }).unwrap();
+
             match reply(&server.state, &mut call).await.unwrap() {
                 Reply::List(list) => list,
                 _ => panic!("{path} is no list"),
             }
         };
+
         for path in [
             "/api/v1/secrets",
             "/api/v1/secrets?labelSelector=a%3Db",
@@ -244,6 +252,7 @@ mod tests {
                 "{path}"
             );
         }
+
         let found = list("/apis/events.k8s.io/v1/events").await.decrypt().unwrap();
         assert_eq!(found.items[0].api_version(), Some("v1"), "returned as stored");
         assert_eq!(found.converted().next().unwrap().decode()["note"], text);

@@ -227,13 +227,14 @@ mod tests {
 
     #[test]
     fn source_ips_include_forwarded_headers() {
-        let check = |lines: &[(&'static str, &'static str)], expect: &[&str]| {
+        let check = |lines: &[(&'static str, &'static str)], expected: &[&str]| {
             let headers =
                 lines.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
             let address = "::ffff:192.0.2.7".parse().unwrap();
             let peer = PeerSource { network: address, address };
-            assert_eq!(sources(&headers.collect(), Some(&peer)), expect, "{lines:?}");
+            assert_eq!(sources(&headers.collect(), Some(&peer)), expected, "{lines:?}");
         };
+
         check(&[], &["192.0.2.7"]);
         check(&[("x-forwarded-for", "10.0.0.1, x, 10.0.0.2")], &["10.0.0.1", "10.0.0.2", "192.0.2.7"]);
         check(&[("x-forwarded-for", "192.0.2.7")], &["192.0.2.7"]);

@@ -76,48 +76,55 @@ mod tests {
     use super::*;
 
     fn limiter() -> ConnectionLimiter {
-        let few = ApiLimits {
+        let limits = ApiLimits {
             connections: 5,
             connections_per_source: 3,
             handshakes: 4,
             handshakes_per_source: 2,
             ..ApiLimits::default()
         };
-        ConnectionLimiter::new(&few)
+        ConnectionLimiter::new(&limits)
     }
 
     #[test]
     fn one_source_cannot_take_all_slots() {
-        let gate = limiter();
-        let from = |text: &str| gate.admit(text.parse().unwrap());
-        let mut first = from("192.0.2.1").unwrap();
-        let mut second = from("::ffff:192.0.2.1").unwrap();
-        assert!(from("192.0.2.1").is_none(), "two handshakes are in progress");
+        let limiter = limiter();
+        let admit = |text: &str| limiter.admit(text.parse().unwrap());
+        let mut first = admit("192.0.2.1").unwrap();
+        let mut second = admit("::ffff:192.0.2.1").unwrap();
+
+        assert!(admit("192.0.2.1").is_none(), "two handshakes are in progress");
         assert!(first.finish_handshake(true) && first.finish_handshake(true) && second.finish_handshake(true));
-        let mut third = from("192.0.2.1").unwrap();
+
+        let mut third = admit("192.0.2.1").unwrap();
         assert!(third.finish_handshake(true));
-        assert!(from("192.0.2.1").is_none(), "three are open");
-        let other = (from("2001:db8::1").unwrap(), from("2001:db8::2").unwrap());
-        assert!(from("2001:db8::3").is_none(), "a network is one source");
-        assert!(from("192.0.2.2").is_none(), "five connections are open in total");
+        assert!(admit("192.0.2.1").is_none(), "three are open");
+
+        let other = (admit("2001:db8::1").unwrap(), admit("2001:db8::2").unwrap());
+        assert!(admit("2001:db8::3").is_none(), "a network is one source");
+        assert!(admit("192.0.2.2").is_none(), "five connections are open in total");
+
         drop((first, second, third, other));
-        assert_eq!([&gate.open, &gate.handshakes, &gate.anonymous].map(Limiter::in_use), [0; 3]);
+        assert_eq!([&limiter.open, &limiter.handshakes, &limiter.anonymous].map(Limiter::in_use), [0; 3]);
     }
 
     #[test]
     fn reserves_slots_for_clients_with_certificates() {
         let limiter = ConnectionLimiter::new(&ApiLimits { connections: 8, ..ApiLimits::default() });
-        let come = |certified: bool| {
+        let connect = |certified: bool| {
             let mut permit = limiter.admit("192.0.2.1".parse().unwrap())?;
             permit.finish_handshake(certified).then_some(permit)
         };
-        let mut anonymous: Vec<ConnectionPermit> = (0..6).map_while(|_| come(false)).collect();
-        assert!(anonymous.len() == 6 && come(false).is_none());
-        let known = (come(true).unwrap(), come(true).unwrap());
-        assert!(come(true).is_none(), "eight are open");
+
+        let mut anonymous: Vec<ConnectionPermit> = (0..6).map_while(|_| connect(false)).collect();
+        assert!(anonymous.len() == 6 && connect(false).is_none());
+
+        let authenticated = (connect(true).unwrap(), connect(true).unwrap());
+        assert!(connect(true).is_none(), "eight are open");
         anonymous.pop();
-        anonymous.push(come(false).unwrap());
-        drop((anonymous, known));
+        anonymous.push(connect(false).unwrap());
+        drop((anonymous, authenticated));
+
         assert_eq!([&limiter.open, &limiter.handshakes, &limiter.anonymous].map(Limiter::in_use), [0; 3]);
     }
 }

@@ -98,25 +98,32 @@ mod tests {
     async fn request_is_in_flight_while_response_streams() {
         let in_flight = InFlight::default();
         assert!(is_idle(&in_flight).await);
-        let (one, two) = (in_flight.begin(), in_flight.begin());
+
+        let first = in_flight.begin();
+        let second = in_flight.begin();
         assert!(!is_idle(&in_flight).await);
-        let whole = one.attach_to(Response::new(Body::from("all of it")));
-        assert!(!is_idle(&in_flight).await, "the other one");
-        let forever = Body::from_stream(stream::pending::<Result<Bytes, std::convert::Infallible>>());
-        let growing = two.attach_to(Response::new(forever));
+
+        let buffered = first.attach_to(Response::new(Body::from("all of it")));
+        assert!(!is_idle(&in_flight).await, "the second request is still in flight");
+
+        let endless_body = Body::from_stream(stream::pending::<Result<Bytes, std::convert::Infallible>>());
+        let streaming = second.attach_to(Response::new(endless_body));
         assert!(!is_idle(&in_flight).await);
-        drop(growing);
+
+        drop(streaming);
         assert!(is_idle(&in_flight).await);
-        drop(whole);
+        drop(buffered);
+
         // A series of short requests is not idle.
         let client = in_flight.clone();
-        let asks = tokio::spawn(async move {
+        let requests = tokio::spawn(async move {
             loop {
                 drop(client.begin());
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
+
         assert!(!is_idle(&in_flight).await);
-        asks.abort();
+        requests.abort();
     }
 }

@@ -190,37 +190,42 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     fn budget() -> MemoryBudget {
-        let bounds = ApiLimits { memory_bytes: 4096, memory_wait: Duration::from_millis(20), ..ApiLimits::default() };
-        MemoryBudget::new(&bounds)
+        let limits = ApiLimits { memory_bytes: 4096, memory_wait: Duration::from_millis(20), ..ApiLimits::default() };
+        MemoryBudget::new(&limits)
     }
 
     #[tokio::test]
     async fn reservations_are_released_on_drop() {
         let budget = budget();
-        let mut one = budget.take(1).await.unwrap();
-        one.add(budget.take(2048).await.unwrap());
+        let mut reservation = budget.take(1).await.unwrap();
+        reservation.add(budget.take(2048).await.unwrap());
+
         assert_eq!(budget.capacity.available_permits(), 1);
-        let refused = budget.take(2000).await.unwrap_err();
-        assert_eq!((refused.code(), refused.details.map(|d| d.retry_after_seconds)), (429, Some(1)));
-        one.shrink_to(4096);
-        assert_eq!(budget.capacity.available_permits(), 1, "there is no more to it");
-        one.shrink_to(1025);
+        let rejection = budget.take(2000).await.unwrap_err();
+        assert_eq!((rejection.code(), rejection.details.map(|d| d.retry_after_seconds)), (429, Some(1)));
+
+        reservation.shrink_to(4096);
+        assert_eq!(budget.capacity.available_permits(), 1, "shrinking never grows a reservation");
+        reservation.shrink_to(1025);
         assert_eq!(budget.capacity.available_permits(), 2);
-        drop(one);
-        let all = budget.take(usize::MAX).await.unwrap();
+
+        drop(reservation);
+        let entire_budget = budget.take(usize::MAX).await.unwrap();
         assert_eq!(budget.capacity.available_permits(), 0);
         assert!(budget.take_for_body("a", 1 << 20).await.is_ok(), "writes still proceed");
-        drop(all);
+
+        drop(entire_budget);
         assert_eq!(budget.capacity.available_permits(), 4);
     }
 
     #[tokio::test]
     async fn one_user_cannot_exhaust_body_budget() {
-        let bounds =
+        let limits =
             ApiLimits { memory_bytes: 1 << 30, memory_wait: Duration::from_millis(20), ..ApiLimits::default() };
-        let budget = MemoryBudget::new(&bounds);
+        let budget = MemoryBudget::new(&limits);
         let mut slow = budget.take_for_body("slow", 1 << 20).await.unwrap();
         slow.add(budget.take_for_body("slow", 63 << 20).await.unwrap());
+
         assert_eq!(budget.take_for_body("slow", 1).await.unwrap_err().code(), 429);
         assert!(budget.take_for_body("other", 64 << 20).await.is_ok());
         drop(slow);
@@ -234,12 +239,14 @@ mod tests {
         let text = Bytes::from(vec![b'x'; 3 * SMALL_BYTES + 1]);
         let connection = Connection::default();
         let reservation = budget.take(text.len()).await.unwrap();
-        let mut read = body(chunks(text.clone()), reservation, Duration::from_secs(60), connection.clone());
-        let first = read.frame().await.unwrap().unwrap().into_data().unwrap();
+        let mut response_body = body(chunks(text.clone()), reservation, Duration::from_secs(60), connection.clone());
+        let first = response_body.frame().await.unwrap().unwrap().into_data().unwrap();
+
         assert_eq!((first.len(), budget.capacity.available_permits()), (SMALL_BYTES, 0));
-        let rest = read.collect().await.unwrap().to_bytes();
+        let rest = response_body.collect().await.unwrap().to_bytes();
         assert_eq!((first.len() + rest.len(), budget.capacity.available_permits()), (text.len(), 4));
         assert!(!connection.0.is_cancelled());
+
         let reservation = budget.take(text.len()).await.unwrap();
         let _unread = body(chunks(text), reservation, Duration::from_millis(1), connection.clone());
         connection.0.cancelled().await;

@@ -148,6 +148,7 @@ mod tests {
     fn the_data_is_well_formed() {
         let data: Value = skiff_json::from_str(DATA).unwrap();
         let roles = data["clusterRoles"].as_object().unwrap();
+
         for (name, role) in roles {
             assert!(role.get("rules").is_some() || role.get("aggregate").is_some(), "{name}");
             assert_eq!(
@@ -156,6 +157,7 @@ mod tests {
                 "{name}: every rule can be read"
             );
         }
+
         for name in data["clusterRoleBindings"].as_object().unwrap().keys() {
             assert!(roles.contains_key(name), "the binding {name} leads to a role");
         }

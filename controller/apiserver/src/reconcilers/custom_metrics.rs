@@ -134,14 +134,15 @@ mod tests {
 
     #[test]
     fn each_object_has_its_path() {
-        let check = |group: &str, plural: &str, expect: &str| {
+        for (group, plural, expected) in [
+            ("", "services", "/namespaces/red/services/a/hits%2Fs"),
+            ("networking.k8s.io", "ingresses", "/namespaces/red/ingresses.networking.k8s.io/a/hits%2Fs"),
+            ("", "namespaces", "/namespaces/red/metrics/hits%2Fs"),
+            ("", "nodes", "/nodes/a/hits%2Fs"),
+        ] {
             let kind = kinds::by_resource(group, "v1", plural).unwrap_or_else(|| panic!("{plural}"));
             let series = MetricSeries { name: "hits/s".into(), selector: String::new() };
-            assert_eq!(path_of(&kind, "red", "a", &series), expect);
-        };
-        check("", "services", "/namespaces/red/services/a/hits%2Fs");
-        check("networking.k8s.io", "ingresses", "/namespaces/red/ingresses.networking.k8s.io/a/hits%2Fs");
-        check("", "namespaces", "/namespaces/red/metrics/hits%2Fs");
-        check("", "nodes", "/nodes/a/hits%2Fs");
+            assert_eq!(path_of(&kind, "red", "a", &series), expected);
+        }
     }
 }

@@ -211,17 +211,19 @@ mod tests {
 
     #[test]
     fn servers_become_endpoints() {
-        let check = |servers: &[&str], expect: &[(&str, u64, &[&str])]| {
+        let check = |servers: &[&str], expected: &[(&str, u64, &[&str])]| {
             let servers: Vec<SocketAddr> = servers.iter().map(|s| s.parse().unwrap()).collect();
             let slices = slices_of(&servers);
             let found = slices.iter().map(|s| {
                 let ips = meta::list_at(s, &["endpoints"]).iter().map(|e| e["addresses"][0].as_str().unwrap());
                 (meta::name(s), s["ports"][0]["port"].as_u64().unwrap(), ips.collect::<Vec<_>>())
             });
-            let expect: Vec<_> = expect.iter().map(|(name, port, ips)| (*name, *port, ips.to_vec())).collect();
-            assert_eq!(found.collect::<Vec<_>>(), expect);
-            assert_eq!(endpoints_of(&servers)["subsets"].as_array().unwrap().len(), expect.len());
+
+            let expected: Vec<_> = expected.iter().map(|(name, port, ips)| (*name, *port, ips.to_vec())).collect();
+            assert_eq!(found.collect::<Vec<_>>(), expected);
+            assert_eq!(endpoints_of(&servers)["subsets"].as_array().unwrap().len(), expected.len());
         };
+
         check(&["10.0.0.1:6443", "10.0.0.2:6443"], &[("kubernetes", 6443, &["10.0.0.1", "10.0.0.2"])]);
         check(
             &["10.0.0.1:6443", "10.0.0.1:7443"],

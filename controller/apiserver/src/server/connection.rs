@@ -230,15 +230,17 @@ mod tests {
     #[test]
     fn large_windows_are_for_machines() {
         let certificate = PeerCertificate { der: Vec::new() };
-        let check = |name: &str, group: &str, expect: Http2Limits| {
+        for (name, group, expected) in [
+            ("system:node:a", "system:nodes", MACHINE_LIMITS),
+            ("system:skiff-server:a", "system:skiff-servers", MACHINE_LIMITS),
+            ("system:node:a", "devs", USER_LIMITS),
+            ("ann", "system:nodes", USER_LIMITS),
+            ("root", "system:masters", USER_LIMITS),
+        ] {
             let user = UserInfo::new(name, [group]);
-            assert_eq!(Http2Limits::of(Some(&certificate), Some(&user)), expect, "{name} in {group}");
-        };
-        check("system:node:a", "system:nodes", MACHINE_LIMITS);
-        check("system:skiff-server:a", "system:skiff-servers", MACHINE_LIMITS);
-        check("system:node:a", "devs", USER_LIMITS);
-        check("ann", "system:nodes", USER_LIMITS);
-        check("root", "system:masters", USER_LIMITS);
+            assert_eq!(Http2Limits::of(Some(&certificate), Some(&user)), expected, "{name} in {group}");
+        }
+
         assert_eq!(Http2Limits::of(Some(&certificate), None), USER_LIMITS);
         assert_eq!(Http2Limits::of(None, None), ANONYMOUS_LIMITS);
     }

@@ -81,17 +81,19 @@ mod tests {
     #[test]
     fn round_trips_and_rejects_invalid_tokens() {
         let token = ContinueToken { revision: Some(7), start: "ns/a\0".into(), since: 100 };
-        for (now, expect) in [(99, false), (400, false), (401, true)] {
-            assert_eq!(token.is_expired(Timestamp::from_second(now).unwrap()), expect, "{now}");
+        for (now, expected) in [(99, false), (400, false), (401, true)] {
+            assert_eq!(token.is_expired(Timestamp::from_second(now).unwrap()), expected, "{now}");
         }
+
         assert_eq!(ContinueToken::decode(&token.encode()), Ok(token));
-        let late = ContinueToken { revision: None, start: "a\0".into(), since: 0 };
-        assert!(!late.is_expired(Timestamp::from_second(1_000_000).unwrap()));
-        assert_eq!(ContinueToken::decode(&late.encode()), Ok(late));
-        let problem = ContinueToken::decode("abc").unwrap_err();
-        let expect =
+        let without_revision = ContinueToken { revision: None, start: "a\0".into(), since: 0 };
+        assert!(!without_revision.is_expired(Timestamp::from_second(1_000_000).unwrap()));
+        assert_eq!(ContinueToken::decode(&without_revision.encode()), Ok(without_revision));
+
+        let error = ContinueToken::decode("abc").unwrap_err();
+        let expected =
             "invalid continue token: continue key is not valid: invalid character 'i' looking for beginning of value";
-        assert_eq!(problem, expect);
+        assert_eq!(error, expected);
         assert!(ContinueToken::decode("%%%").is_err());
     }
 }

@@ -138,11 +138,13 @@ mod tests {
         let object = json!({"apiVersion": "x", "metadata": {"name": "a", "resourceVersion": "9"}, "data": {"k": "v"}});
         let bytes = Stored::encode(&object, "ConfigMap", "v1");
         let plain = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a"},"data":{"k":"v"}}"#;
+
         assert_eq!(bytes, plain.as_bytes());
         let stored = Stored { bytes, revision: 17 };
-        let expect =
+        let expected =
             r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"resourceVersion":"17","name":"a"},"data":{"k":"v"}}"#;
-        assert_eq!(String::from_utf8(stored.to_json()).unwrap(), expect);
+        assert_eq!(String::from_utf8(stored.to_json()).unwrap(), expected);
+
         let mut item = Vec::new();
         stored.write_to(&mut item, false);
         assert_eq!(item, br#"{"metadata":{"resourceVersion":"17","name":"a"},"data":{"k":"v"}}"#);

@@ -65,23 +65,25 @@ pub fn conform_to_schema(object: &mut Value, kind: &Kind) {
 mod tests {
     use super::*;
     use skiff_api::crd::definition::Definition;
-    use skiff_api::custom::kinds as defined;
+    use skiff_api::custom::kinds as custom_kinds;
     use skiff_api::kinds;
 
     #[test]
     fn events_have_two_forms() {
         let core = json!({"metadata": {"name": "e"}, "involvedObject": {"name": "x"}, "message": "m", "count": 2});
         let bytes = Stored::encode(&core, "Event", "v1");
-        let new = kinds::by_kind("events.k8s.io", "v1", "Event").expect("a kind");
-        let read = as_kind(Stored { bytes: bytes.clone(), revision: 7 }, &new).decode();
+        let events_kind = kinds::by_kind("events.k8s.io", "v1", "Event").expect("a kind");
+        let converted = as_kind(Stored { bytes: bytes.clone(), revision: 7 }, &events_kind).decode();
+
         assert_eq!(
-            (&read["regarding"]["name"], &read["note"], &read["deprecatedCount"]),
+            (&converted["regarding"]["name"], &converted["note"], &converted["deprecatedCount"]),
             (&json!("x"), &json!("m"), &json!(2))
         );
-        assert_eq!(read["apiVersion"], "events.k8s.io/v1");
-        let same =
+        assert_eq!(converted["apiVersion"], "events.k8s.io/v1");
+
+        let unconverted =
             as_kind(Stored { bytes: bytes.clone(), revision: 7 }, &kinds::by_kind("", "v1", "Event").expect("a kind"));
-        assert_eq!(same.bytes, bytes);
+        assert_eq!(unconverted.bytes, bytes);
     }
 
     /// Boats stored as v1beta1 (removed), v1 and v2, all read as v2.
@@ -91,23 +93,27 @@ mod tests {
             let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": spec}}});
             json!({"name": name, "served": name == "v2", "storage": name == "v2", "schema": {"openAPIV3Schema": schema}})
         };
-        let (sail, mast) = (json!({"type": "string"}), json!({"type": "integer", "default": 1}));
+
+        let sail = json!({"type": "string"});
+        let mast = json!({"type": "integer", "default": 1});
         let versions =
             [version("v1", json!({"sail": sail, "old": sail})), version("v2", json!({"sail": sail, "mast": mast}))];
         let names = json!({"plural": "boats", "kind": "Boat"});
         let definition = json!({"spec": {"group": "sea.io", "names": names, "versions": versions},
             "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}});
-        let kind = defined(&Definition::read(definition.to_string().as_bytes()).unwrap()).remove(0);
-        let check = |version: &str, spec: Value, expect: Value| {
+        let kind = custom_kinds(&Definition::read(definition.to_string().as_bytes()).unwrap()).remove(0);
+
+        let check = |version: &str, spec: Value, expected: Value| {
             let bytes = Stored::encode(&json!({"metadata": {"name": "b"}, "spec": spec}), "Boat", version);
-            let read = as_kind(Stored { bytes: bytes.clone(), revision: 3 }, &kind);
-            let object = read.decode();
-            assert_eq!((&object["apiVersion"], &object["spec"]), (&json!("sea.io/v2"), &expect), "{version} {spec}");
-            read.bytes == bytes
+            let converted = as_kind(Stored { bytes: bytes.clone(), revision: 3 }, &kind);
+            let object = converted.decode();
+            assert_eq!((&object["apiVersion"], &object["spec"]), (&json!("sea.io/v2"), &expected), "{version} {spec}");
+            converted.bytes == bytes
         };
+
         assert!(
             check("sea.io/v2", json!({"sail": "s", "mast": 2}), json!({"sail": "s", "mast": 2})),
-            "it stays as it is"
+            "the stored bytes are unchanged"
         );
         check("sea.io/v2", json!({"sail": "s"}), json!({"sail": "s", "mast": 1}));
         check("sea.io/v1", json!({"sail": "s", "old": "x"}), json!({"sail": "s", "mast": 1}));

@@ -382,24 +382,27 @@ mod tests {
         let objects = objects().await;
         let mut watcher =
             objects.watch(WatchRequest { range: KeyRange::prefix(b"/".to_vec()), start_revision: 1 }).await.unwrap();
-        for (key, sealed) in [(SECRET, true), (OTHER, false)] {
+
+        for (key, is_encrypted) in [(SECRET, true), (OTHER, false)] {
             objects.txn(put(key, "one")).await.unwrap();
             objects.txn(put(key, "two")).await.unwrap();
             let raw = objects.store().range(get(key)).await.unwrap().kvs.remove(0);
-            assert_eq!(sealed_with(&raw.value).is_some(), sealed, "{key}");
+            assert_eq!(sealed_with(&raw.value).is_some(), is_encrypted, "{key}");
             assert_eq!(objects.range(get(key)).await.unwrap().kvs[0].value, "two");
             objects.txn(Txn::of(Op::delete(key.as_bytes().to_vec()))).await.unwrap();
         }
-        let mut seen = Vec::new();
-        while seen.len() < 6 {
+
+        let mut changes = Vec::new();
+        while changes.len() < 6 {
             for event in watcher.next().await.unwrap().events {
                 let text = |kv: &KeyValue| String::from_utf8_lossy(&kv.value).into_owned();
-                let now = if event.kind == EventKind::Put { text(&event.kv) } else { "gone".into() };
-                seen.push((event.prev.as_deref().map(text).unwrap_or_default(), now));
+                let current = if event.kind == EventKind::Put { text(&event.kv) } else { "gone".into() };
+                changes.push((event.prev.as_deref().map(text).unwrap_or_default(), current));
             }
         }
-        let expect = [("", "one"), ("one", "two"), ("two", "gone")].map(|(a, b)| (a.to_owned(), b.to_owned()));
-        assert_eq!(seen, [expect.clone(), expect].concat());
+
+        let expected = [("", "one"), ("one", "two"), ("two", "gone")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+        assert_eq!(changes, [expected.clone(), expected].concat());
     }
 
     /// Existing plaintext stays readable. A missing key gives an actionable error in both lists and watches.
@@ -408,19 +411,22 @@ mod tests {
         let objects = objects().await;
         objects.store().txn(put(SECRET, "{plain}")).await.unwrap();
         assert_eq!(objects.range(get(SECRET)).await.unwrap().kvs[0].value, "{plain}");
+
         objects.txn(put(SECRET, "{}")).await.unwrap();
         let keyless = ObjectStore::from(objects.store().clone());
         let error = keyless.range(get(SECRET)).await.unwrap_err().to_string();
         assert!(error.contains("core/secrets/a/b") && error.contains("sealing.keys"), "{error}");
+
         let mut watcher =
             keyless.watch(WatchRequest { range: KeyRange::prefix(b"/".to_vec()), start_revision: 1 }).await.unwrap();
-        let ended = loop {
+        let watch_error = loop {
             match watcher.next().await {
                 Ok(_) => continue,
-                Err(ended) => break ended,
+                Err(watch_error) => break watch_error,
             }
         };
-        assert!(matches!(ended, WatchError::Sealed(_)), "{ended}");
+
+        assert!(matches!(watch_error, WatchError::Sealed(_)), "{watch_error}");
     }
 
     /// A write under an outdated plan does not commit. It is re-encrypted once the keys catch up, or fails.
@@ -428,32 +434,39 @@ mod tests {
     async fn write_requires_current_encryption_plan() {
         const PLAN: &str = "/plan";
         let keys = Keyring::new(EncryptionKeys::generate().unwrap()).unwrap();
-        let (moved, follows) = watch::channel(Some(0));
-        let sealing = EncryptionAtRest::new(keys.clone(), &["secrets".into()]).unwrap();
-        let sealing = sealing.following(PlanGuard { plan: PLAN, follows });
-        let objects = ObjectStore::new(Store::in_memory().await, sealing);
-        let with = async || sealed_with(&objects.store().range(get(SECRET)).await.unwrap().kvs[0].value);
+        let (plan_sender, follows) = watch::channel(Some(0));
+        let encryption = EncryptionAtRest::new(keys.clone(), &["secrets".into()]).unwrap();
+        let encryption = encryption.following(PlanGuard { plan: PLAN, follows });
+        let objects = ObjectStore::new(Store::in_memory().await, encryption);
+        let stored_key_id = async || sealed_with(&objects.store().range(get(SECRET)).await.unwrap().kvs[0].value);
+
         objects.txn(put(SECRET, "one")).await.unwrap();
         let old = keys.keys().current;
-        assert_eq!(with().await, old);
+        assert_eq!(stored_key_id().await, old);
+
         // The plan changes without this server noticing.
         let plan = objects.store().txn(put(PLAN, "another key")).await.unwrap().revision;
-        let refused = objects.txn(put(SECRET, "two")).await.unwrap_err().to_string();
-        assert!(refused.contains("core/secrets/a/b") && refused.contains("skiff secrets-encrypt status"), "{refused}");
+        let error = objects.txn(put(SECRET, "two")).await.unwrap_err().to_string();
+        assert!(error.contains("core/secrets/a/b") && error.contains("skiff secrets-encrypt status"), "{error}");
         assert_eq!(objects.range(get(SECRET)).await.unwrap().kvs[0].value, "one");
+
         // Unencrypted writes are not blocked.
         objects.txn(put(OTHER, "two")).await.unwrap();
-        let (writer, late) = (objects.clone(), put(SECRET, "three"));
-        let writing = tokio::spawn(async move { writer.txn(late).await });
+        let writer = objects.clone();
+        let pending_write = put(SECRET, "three");
+        let writing = tokio::spawn(async move { writer.txn(pending_write).await });
+
         tokio::task::yield_now().await;
         let mut newer = keys.keys();
         let key = skiff_identity::encryption::EncryptionKey::generate().unwrap();
         newer.add(key.clone());
         newer.current = Some(key.id);
         keys.replace(newer).unwrap();
-        moved.send_replace(Some(plan));
+        plan_sender.send_replace(Some(plan));
+
         assert!(writing.await.unwrap().unwrap().succeeded);
-        assert_eq!(with().await, Some(key.id));
+        assert_eq!(stored_key_id().await, Some(key.id));
+
         // A transaction whose own condition fails returns its own responses.
         let mut raced = put(SECRET, "four");
         raced.compare.push(Compare::mod_revision(SECRET, 0));
@@ -463,8 +476,8 @@ mod tests {
 
     #[test]
     fn only_stored_kinds_can_be_encrypted() {
-        let ok = |name: &str| EncryptionAtRest::new(Keyring::default(), &[name.to_owned()]).is_ok();
-        for (name, expect) in [
+        let is_accepted = |name: &str| EncryptionAtRest::new(Keyring::default(), &[name.to_owned()]).is_ok();
+        for (name, expected) in [
             ("secrets", true),
             ("configmaps", true),
             ("deployments.apps", true),
@@ -472,7 +485,7 @@ mod tests {
             ("deployments", false),
             ("", false),
         ] {
-            assert_eq!(ok(name), expect, "{name}");
+            assert_eq!(is_accepted(name), expected, "{name}");
         }
     }
 }

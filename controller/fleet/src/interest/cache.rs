@@ -137,11 +137,11 @@ mod tests {
     }
 
     fn changes(cache: &ObjectCache, mark: Mark) -> Option<String> {
-        let show = |object: Arc<Encoded>| match object.json.is_empty() {
+        let describe = |object: Arc<Encoded>| match object.json.is_empty() {
             true => format!("-{}", object.name),
             false => format!("{}={}", object.name, String::from_utf8_lossy(&object.json)),
         };
-        cache.since(mark).map(|all| all.into_iter().map(show).collect::<Vec<_>>().join(" "))
+        cache.since(mark).map(|objects| objects.into_iter().map(describe).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -151,15 +151,19 @@ mod tests {
         put(&mut cache, 2, "b", "1");
         put(&mut cache, 3, "a", "2");
         put(&mut cache, 4, "b", "1");
-        let check = |cache: &ObjectCache, mark, expect: &str| {
-            assert_eq!(changes(cache, mark).as_deref(), Some(expect), "{mark}")
+
+        let check = |cache: &ObjectCache, mark, expected: &str| {
+            assert_eq!(changes(cache, mark).as_deref(), Some(expected), "{mark}")
         };
+
         check(&cache, 0, "b=1 a=2");
         check(&cache, 2, "a=2");
         check(&cache, 3, "");
+
         remove(&mut cache, 5, "b");
         remove(&mut cache, 6, "never there");
         check(&cache, 3, "-b");
+
         put(&mut cache, 7, "b", "3");
         check(&cache, 3, "-b b=3");
         check(&cache, 5, "b=3");
@@ -169,11 +173,13 @@ mod tests {
     fn stale_reader_needs_full_snapshot() {
         let mut cache = ObjectCache::default();
         let mut mark = 0;
+
         for _ in 0..TOMBSTONES_MAX + 1 {
             mark += 2;
             put(&mut cache, mark - 1, "a", "1");
             remove(&mut cache, mark, "a");
         }
+
         assert_eq!(changes(&cache, 1), None);
         assert_eq!(changes(&cache, mark - 1).as_deref(), Some("-a"));
         assert_eq!(cache.tombstones.len(), TOMBSTONES_MAX);

@@ -165,13 +165,13 @@ mod tests {
     #[test]
     fn a_pod_is_offered_since_it_last_became_ready() {
         let mut drains = Drains::default();
-        for (revision, ready, expect) in
+        for (revision, ready, expected) in
             [(1, false, None), (2, true, Some(2)), (3, true, Some(2)), (4, false, None), (5, true, Some(5))]
         {
             let endpoint = json!({"addresses": [], "targetRef": {"uid": "a"}, "conditions": {"ready": ready}});
             let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": [endpoint]});
             drains.slice(&Key::new("d", "s"), Some(&skiff_json::from_value(slice).unwrap()), revision);
-            assert_eq!(drains.offered_at("a"), expect, "{revision}");
+            assert_eq!(drains.offered_at("a"), expected, "{revision}");
         }
     }
 
@@ -179,13 +179,15 @@ mod tests {
     /// checks whether the deletion is withheld.
     #[test]
     fn deletion_waits_for_acknowledgements() {
-        let check = |script: &[&str], acknowledged: u64, grace: i64, expect: bool| {
+        let check = |script: &[&str], acknowledged: u64, grace: i64, expected: bool| {
             let mut drains = Drains::default();
             drains.existing("a");
+
             for (revision, step) in script.iter().enumerate() {
                 let slice = step.split_once(' ').map(|(_, pods)| {
                     let endpoints = pods.split(',').filter_map(|pod| pod.split_once('=')).map(|(uid, state)| {
-                        let (ready, terminating) = (state != "not", state == "published");
+                        let ready = state != "not";
+                        let terminating = state == "published";
                         json!({"addresses": [], "targetRef": {"uid": uid}, "conditions": {"ready": ready, "terminating": terminating}})
                     });
                     let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": endpoints.collect::<Vec<_>>(), "ports": []});
@@ -193,21 +195,31 @@ mod tests {
                 });
                 drains.slice(&Key::new("d", "s"), slice.as_ref(), revision as u64 + 1);
             }
+
             let pod =
                 json!({"metadata": {"uid": "a", "deletionGracePeriodSeconds": grace}, "spec": {"containers": []}});
-            let (key, now, mut view) = (Key::new("d", "a"), Instant::now(), View::default());
+            let key = Key::new("d", "a");
+            let now = Instant::now();
+            let mut view = View::default();
+
             view.apply(&Resource::new("", "v1", "pods"), &key, Some(pod.to_string().as_bytes())).unwrap();
             let pod = view.pods.get(&key).unwrap();
-            let held = drains.holds(&key, pod, now, |revision| acknowledged >= revision);
-            assert_eq!(held, expect, "{script:?} acknowledged {acknowledged}");
-            assert_eq!(drains.is_waiting(), expect);
-            if expect {
-                for again in [2, 3] {
-                    assert!(!drains.holds(&key, pod, now + WAIT_MAX * again, |_| false), "not for ever, and not again");
+            let is_withheld = drains.holds(&key, pod, now, |revision| acknowledged >= revision);
+
+            assert_eq!(is_withheld, expected, "{script:?} acknowledged {acknowledged}");
+            assert_eq!(drains.is_waiting(), expected);
+
+            if expected {
+                for multiple in [2, 3] {
+                    assert!(
+                        !drains.holds(&key, pod, now + WAIT_MAX * multiple, |_| false),
+                        "the wait is bounded and does not restart"
+                    );
                 }
                 assert!(!drains.is_waiting());
             }
         };
+
         check(&[], 0, 30, false);
         check(&["slice b=ready"], 0, 30, false);
         check(&["slice a=ready"], 9, 30, true);
@@ -222,6 +234,7 @@ mod tests {
         check(&["slice a=not"], 0, 30, true);
         check(&["slice a=not"], 1, 30, false);
         check(&["slice a=ready"], 0, 0, false);
+
         // A Service with `publishNotReadyAddresses`.
         check(&["slice a=ready", "slice a=published"], 1, 30, true);
         check(&["slice a=ready", "slice a=published"], 2, 30, false);
@@ -236,20 +249,24 @@ mod tests {
         drains.existing("a");
         drains.slice(&key, Some(&slice), 1);
         drains.gone("a");
+
         // The slice arrives late.
         drains.slice(&key, Some(&slice), 2);
         drains.slice(&key, None, 3);
-        let nothing = |drains: &Drains| {
+
+        let is_empty = |drains: &Drains| {
             drains.endpoint_states.is_empty()
                 && drains.slices.is_empty()
                 && drains.waiting.is_empty()
                 && drains.existing.is_empty()
         };
-        assert!(nothing(&drains));
+
+        assert!(is_empty(&drains));
         drains.existing("a");
         drains.slice(&key, Some(&slice), 4);
         drains.slice(&key, None, 5);
         drains.gone("a");
-        assert!(nothing(&drains));
+
+        assert!(is_empty(&drains));
     }
 }

@@ -118,18 +118,24 @@ mod tests {
     /// Only serving nodes get TLS keys, and only for Ingresses of the built-in class.
     #[test]
     fn certificates_go_only_to_serving_nodes() {
-        let (mut view, mut ingresses) = (View::default(), Ingresses::default());
-        let (group, key, none) = ("networking.k8s.io", Key::new("a", "web"), PodReferences::new());
+        let mut view = View::default();
+        let mut ingresses = Ingresses::default();
+        let group = "networking.k8s.io";
+        let key = Key::new("a", "web");
+        let no_reads = PodReferences::new();
         let reads: PodReferences = [("secrets", "tls".to_owned())].into();
         let ports = |ports: &str| Some(json!({"metadata": {"annotations": {ingress::PORTS: ports}}}));
         let class = |controller: &str| Some(json!({"metadata": {}, "spec": {"controller": controller}}));
         let spec = json!({"ingressClassName": "c", "tls": [{"secretName": "tls"}]});
+
         put(&mut view, "", "nodes", &Key::new("", "n1"), ports("80,443"));
         put(&mut view, "", "nodes", &Key::new("", "n2"), ports(""));
         assert_eq!((ingresses.sync_node(&view, "n1"), ingresses.sync_node(&view, "n2")), (vec![], vec![]));
+
         put(&mut view, group, "ingresses", &key, Some(json!({"metadata": {"uid": "u"}, "spec": spec})));
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), class("example.com/other"));
         assert!(matches!(ingresses.sync_ingress(&view, &key), (None, readers) if readers.is_empty()));
+
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), class(ingress::CONTROLLER));
         let (encoded, readers) = ingresses.sync_ingress(&view, &key);
         let change = |node: &str, old_reads: &PodReferences, new_reads: &PodReferences| {
@@ -140,37 +146,47 @@ mod tests {
                 new_reads: new_reads.clone(),
             }]
         };
+
         assert!(encoded.is_some());
-        assert_eq!(readers, change("n1", &none, &reads));
+        assert_eq!(readers, change("n1", &no_reads, &reads));
         put(&mut view, "", "nodes", &Key::new("", "n2"), ports("80,443"));
-        assert_eq!(ingresses.sync_node(&view, "n2"), change("n2", &none, &reads));
+        assert_eq!(ingresses.sync_node(&view, "n2"), change("n2", &no_reads, &reads));
+
         put(&mut view, "", "nodes", &Key::new("", "n1"), None);
-        assert_eq!(ingresses.sync_node(&view, "n1"), change("n1", &reads, &none));
+        assert_eq!(ingresses.sync_node(&view, "n1"), change("n1", &reads, &no_reads));
         put(&mut view, group, "ingresses", &key, None);
-        assert_eq!(ingresses.sync_ingress(&view, &key).1, change("n2", &reads, &none));
-        let mut of_gateways = |secrets: &[(&str, &str)]| {
+        assert_eq!(ingresses.sync_ingress(&view, &key).1, change("n2", &reads, &no_reads));
+
+        let mut sync_gateways = |secrets: &[(&str, &str)]| {
             let readers = ingresses.sync_gateways(secrets.iter().copied()).into_iter();
-            readers.map(|one| Readers { ingress: Key::new(one.ingress.namespace, "web"), ..one }).collect::<Vec<_>>()
+            readers
+                .map(|reader| Readers { ingress: Key::new(reader.ingress.namespace, "web"), ..reader })
+                .collect::<Vec<_>>()
         };
-        assert_eq!(of_gateways(&[("a", "tls")]), change("n2", &none, &reads));
-        assert_eq!(of_gateways(&[("a", "tls")]), []);
-        assert_eq!(of_gateways(&[]), change("n2", &reads, &none));
+
+        assert_eq!(sync_gateways(&[("a", "tls")]), change("n2", &no_reads, &reads));
+        assert_eq!(sync_gateways(&[("a", "tls")]), []);
+        assert_eq!(sync_gateways(&[]), change("n2", &reads, &no_reads));
     }
 
     #[test]
     fn agents_get_no_backend_of_a_restricted_ingress() {
-        let (mut view, group, key) = (View::default(), "networking.k8s.io", Key::new("a", "web"));
+        let mut view = View::default();
+        let group = "networking.k8s.io";
+        let key = Key::new("a", "web");
         let class = json!({"metadata": {}, "spec": {"controller": ingress::CONTROLLER}});
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), Some(class));
-        for (annotation, expect) in [("konghq.com/strip-path", true), ("konghq.com/plugins", false)] {
+
+        for (annotation, expected) in [("konghq.com/strip-path", true), ("konghq.com/plugins", false)] {
             let spec = json!({"ingressClassName": "c", "defaultBackend": {"service": {"name": "admin"}}});
             let metadata = json!({"uid": "u", "annotations": {annotation: "x"}});
             put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
             let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
-            assert_eq!(String::from_utf8_lossy(&sent.json).contains("admin"), expect);
+            assert_eq!(String::from_utf8_lossy(&sent.json).contains("admin"), expected);
         }
+
         // Older agents read only the spec.
-        for (name, value, expect) in
+        for (name, value, expected) in
             [("whitelist-source-range", "10.0.0.0/8", json!("")), ("canary", "true", json!(null))]
         {
             let spec = json!({"ingressClassName": "c", "defaultBackend": {"service": {"name": "admin"}}});
@@ -178,7 +194,7 @@ mod tests {
             put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
             let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
             let sent: Value = skiff_json::from_slice(&sent.json).unwrap();
-            assert_eq!(sent["spec"]["defaultBackend"]["service"]["name"], expect);
+            assert_eq!(sent["spec"]["defaultBackend"]["service"]["name"], expected);
             assert!(sent["metadata"]["annotations"].to_string().contains("admin"), "{sent}");
         }
     }

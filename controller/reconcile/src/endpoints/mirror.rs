@@ -137,27 +137,35 @@ mod tests {
     use crate::testing::{World, check, merge, object};
     use skiff_json::{Value, json};
 
-    fn service(rest: Value) -> Value {
+    fn service(patch: Value) -> Value {
         let mut service = object("v1", "Service", "db", json!({"spec": {"ports": [{"port": 5432}]}}));
-        merge(&mut service, rest);
+        merge(&mut service, patch);
         service
     }
 
-    fn endpoints(rest: Value) -> Value {
+    fn endpoints(patch: Value) -> Value {
         let subset = json!({"addresses": [{"ip": "192.0.2.7"}], "notReadyAddresses": [{"ip": "2001:db8::7"}], "ports": [{"port": 5432}]});
         let mut endpoints = object("v1", "Endpoints", "db", json!({"subsets": [subset]}));
-        merge(&mut endpoints, rest);
+        merge(&mut endpoints, patch);
         endpoints
     }
 
     /// Each written slice: its IP family, port and addresses.
     fn written_slices(world: &World) -> Vec<String> {
         let plan = world.plan(&Mirrors, "d/db");
-        let line = |word: &str, slice: &Value| {
-            let one = |one: &Value| format!("{}:{}", one["addresses"][0].as_str().unwrap(), one["conditions"]["ready"]);
-            let all: Vec<_> = slice["endpoints"].as_array().unwrap().iter().map(one).collect();
-            format!("{word} {} {} {}", slice["addressType"].as_str().unwrap(), slice["ports"][0]["port"], all.join(" "))
+        let line = |verb: &str, slice: &Value| {
+            let describe = |endpoint: &Value| {
+                format!("{}:{}", endpoint["addresses"][0].as_str().unwrap(), endpoint["conditions"]["ready"])
+            };
+            let addresses: Vec<_> = slice["endpoints"].as_array().unwrap().iter().map(describe).collect();
+            format!(
+                "{verb} {} {} {}",
+                slice["addressType"].as_str().unwrap(),
+                slice["ports"][0]["port"],
+                addresses.join(" ")
+            )
         };
+
         let action = |action: &crate::Action| match action {
             crate::Action::Create { object, .. } => line("create", object),
             crate::Action::Update { object, .. } => line("update", object),
@@ -169,28 +177,34 @@ mod tests {
 
     #[test]
     fn mirrors_manually_managed_endpoints() {
-        let is = |what: &str, objects: Vec<Value>, expect: &[&str]| {
-            assert_eq!(written_slices(&World::of(objects)), expect, "{what}");
+        let check_slices = |case: &str, objects: Vec<Value>, expected: &[&str]| {
+            assert_eq!(written_slices(&World::of(objects)), expected, "{case}");
         };
-        let none = || json!({});
+        let empty = || json!({});
         let both = ["create IPv4 5432 192.0.2.7:true", "create IPv6 5432 2001:db8::7:false"];
-        is("a Service without a selector", vec![service(none()), endpoints(none())], &both);
-        is("no Service", vec![endpoints(none())], &[]);
-        let selects = json!({"spec": {"selector": {"app": "db"}}});
-        is("a Service with one", vec![service(selects), endpoints(none())], &[]);
+
+        check_slices("a Service without a selector", vec![service(empty()), endpoints(empty())], &both);
+        check_slices("no Service", vec![endpoints(empty())], &[]);
+
+        let with_selector = json!({"spec": {"selector": {"app": "db"}}});
+        check_slices("a Service with a selector", vec![service(with_selector), endpoints(empty())], &[]);
+
         let skipped = json!({"metadata": {"labels": {SKIP_MIRROR_LABEL: "true"}}});
-        is("opted out of mirroring", vec![service(none()), endpoints(skipped)], &[]);
-        let elects = json!({"metadata": {"annotations": {LEADER_ANNOTATION: "{}"}}});
-        is("used only for leader election", vec![service(none()), endpoints(elects)], &[]);
-        let slice = |by: &str| {
-            let labels = json!({SERVICE_LABEL: "db", MANAGED_BY: by});
-            let rest = json!({"metadata": {"labels": labels}, "addressType": "IPv4", "endpoints": [], "ports": [{"name": "", "port": 5432, "protocol": "TCP"}]});
-            object("discovery.k8s.io/v1", "EndpointSlice", "s", rest)
+        check_slices("opted out of mirroring", vec![service(empty()), endpoints(skipped)], &[]);
+
+        let leader_election = json!({"metadata": {"annotations": {LEADER_ANNOTATION: "{}"}}});
+        check_slices("used only for leader election", vec![service(empty()), endpoints(leader_election)], &[]);
+
+        let slice = |manager: &str| {
+            let labels = json!({SERVICE_LABEL: "db", MANAGED_BY: manager});
+            let patch = json!({"metadata": {"labels": labels}, "addressType": "IPv4", "endpoints": [], "ports": [{"name": "", "port": 5432, "protocol": "TCP"}]});
+            object("discovery.k8s.io/v1", "EndpointSlice", "s", patch)
         };
+
         let changed = ["update IPv4 5432 192.0.2.7:true", "create IPv6 5432 2001:db8::7:false"];
-        is("it changed", vec![service(none()), endpoints(none()), slice(MANAGER)], &changed);
-        is("it is gone", vec![service(none()), slice(MANAGER)], &["delete s"]);
-        is("another's", vec![service(none()), slice("me")], &[]);
-        check("nothing at all", &World::of([]), &Mirrors, "d/db", &[]);
+        check_slices("the Endpoints changed", vec![service(empty()), endpoints(empty()), slice(MANAGER)], &changed);
+        check_slices("the Endpoints were deleted", vec![service(empty()), slice(MANAGER)], &["delete s"]);
+        check_slices("a slice of another manager", vec![service(empty()), slice("me")], &[]);
+        check("no objects", &World::of([]), &Mirrors, "d/db", &[]);
     }
 }

@@ -95,12 +95,13 @@ mod tests {
 
     #[test]
     fn parses_and_merges_ranges() {
-        let check = |text: &str, more: &[i32], expect: &str| {
-            let mut all = Indexes::parse(text, 100);
-            more.iter().for_each(|index| all.insert(*index));
-            assert_eq!(all.to_string(), expect, "{text} and {more:?}");
-            assert_eq!(Indexes::parse(expect, 100), all, "{expect}");
+        let check = |text: &str, inserted: &[i32], expected: &str| {
+            let mut indexes = Indexes::parse(text, 100);
+            inserted.iter().for_each(|index| indexes.insert(*index));
+            assert_eq!(indexes.to_string(), expected, "{text} and {inserted:?}");
+            assert_eq!(Indexes::parse(expected, 100), indexes, "{expected}");
         };
+
         check("", &[], "");
         check("", &[3, 1], "1,3");
         check("1,3", &[2], "1-3");
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn finds_gaps_without_iterating_indexes() {
-        let (done, failed) = (Indexes::parse("0-1999999998", i32::MAX), Indexes::parse("2000000000", i32::MAX));
+        let done = Indexes::parse("0-1999999998", i32::MAX);
+        let failed = Indexes::parse("2000000000", i32::MAX);
         assert_eq!(done.missing(&failed, i32::MAX).take(2).collect::<Vec<_>>(), [1_999_999_999, 2_000_000_001]);
         assert_eq!(done.missing(&failed, 5).next(), None);
         assert_eq!((done.len(), done.common(&Indexes::parse("5-7", 100))), (1_999_999_999, 3));

@@ -123,6 +123,7 @@ mod tests {
             view.apply(&crate::nodes::resource(), &Key::new("", format!("n{n}")), Some(node.to_string().as_bytes()))
                 .unwrap();
         }
+
         let owners =
             json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r1", "controller": true}]);
         let pod = json!({
@@ -142,6 +143,7 @@ mod tests {
                 NodeLiveness::Live
             }
         };
+
         let liveness = Liveness((0..view.nodes.len()).map(|n| (format!("n{n}"), state(n))).collect());
         let now = since + SignedDuration::from_millis(after_ms);
         let settings = Settings {
@@ -169,10 +171,11 @@ mod tests {
     fn evicts_after_toleration_unless_most_nodes_are_lost() {
         let check = |nodes, lost, after_ms, evicted| {
             let view = cluster(nodes, json!([]), default_tolerations(), true);
-            let (leaves, again) = planned(&view, lost, after_ms);
-            assert_eq!(leaves, evicted, "{nodes} nodes, {lost} lost, {after_ms} ms");
-            assert!(leaves || lost == 0 || again, "it must be looked at again");
+            let (is_evicted, is_requeued) = planned(&view, lost, after_ms);
+            assert_eq!(is_evicted, evicted, "{nodes} nodes, {lost} lost, {after_ms} ms");
+            assert!(is_evicted || lost == 0 || is_requeued, "the node must be requeued");
         };
+
         check(3, 0, 300_000, false);
         check(3, 1, 299_999, false);
         check(3, 1, 300_000, true);
@@ -187,28 +190,32 @@ mod tests {
             let view = cluster(3, json!([]), tolerations, replaced);
             assert_eq!(planned(&view, 1, after_ms).0, evicted, "{replaced} {after_ms}");
         };
-        let bears = |seconds: Value| json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds}]);
+
+        let tolerates =
+            |seconds: Value| json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds}]);
         check(default_tolerations(), false, 299_000, false);
         check(default_tolerations(), false, 300_000, true);
         check(json!([]), true, 299_000, false);
-        check(bears(json!(10)), true, 9_000, false);
-        check(bears(json!(10)), true, 10_000, true);
-        check(bears(json!(i64::MAX)), true, 1_000_000_000, false);
-        check(bears(json!(i64::MIN)), true, 0, true);
+        check(tolerates(json!(10)), true, 9_000, false);
+        check(tolerates(json!(10)), true, 10_000, true);
+        check(tolerates(json!(i64::MAX)), true, 1_000_000_000, false);
+        check(tolerates(json!(i64::MIN)), true, 0, true);
         check(json!([{"operator": "Exists"}]), true, 1_000_000_000, false);
     }
 
     #[test]
     fn user_taints_evict_pods_without_toleration() {
-        let check = |what, taint: Value, tolerations: Value, after_ms, evicted| {
+        let check = |case, taint: Value, tolerations: Value, after_ms, evicted| {
             let view = cluster(1, json!([taint]), tolerations, false);
-            assert_eq!(planned(&view, 0, after_ms).0, evicted, "{what}");
+            assert_eq!(planned(&view, 0, after_ms).0, evicted, "{case}");
         };
+
         let at = "1970-01-01T00:16:40Z";
         let taint = json!({"key": "a", "value": "b", "effect": "NoExecute", "timeAdded": at});
-        let bears =
+        let tolerates =
             |seconds: Value| json!([{"key": "a", "value": "b", "effect": "NoExecute", "tolerationSeconds": seconds}]);
-        check("not borne", taint.clone(), default_tolerations(), 0, true);
+
+        check("not tolerated", taint.clone(), default_tolerations(), 0, true);
         check(
             "not tolerated, and the taint has no timestamp",
             json!({"key": "a", "effect": "NoExecute"}),
@@ -217,10 +224,16 @@ mod tests {
             true,
         );
         check("another value", taint.clone(), json!([{"key": "a", "value": "c"}]), 0, true);
-        check("borne for ever", taint.clone(), bears(Value::Null), 1_000_000_000, false);
-        check("borne for a while", taint.clone(), bears(json!(30)), 29_000, false);
-        check("and no longer", taint.clone(), bears(json!(30)), 30_000, true);
-        check("for longer than time lasts", taint.clone(), bears(json!(i64::MAX)), 1_000_000_000, false);
+        check("tolerated forever", taint.clone(), tolerates(Value::Null), 1_000_000_000, false);
+        check("within the toleration period", taint.clone(), tolerates(json!(30)), 29_000, false);
+        check("the toleration has expired", taint.clone(), tolerates(json!(30)), 30_000, true);
+        check(
+            "the toleration overflows the timestamp",
+            taint.clone(),
+            tolerates(json!(i64::MAX)),
+            1_000_000_000,
+            false,
+        );
         check("only new pods are excluded", json!({"key": "a", "effect": "NoSchedule"}), json!([]), 1_000_000, false);
     }
 
@@ -238,7 +251,8 @@ mod tests {
             virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
-        let check = |conditions: Value, expect: bool| {
+
+        let check = |conditions: Value, expected: bool| {
             let mut view = cluster(1, taint.clone(), json!([]), false);
             let pod = json!({"metadata": {"name": "p", "uid": "p1", "generation": 3}, "spec": {"nodeName": "n0"},
                 "status": {"conditions": conditions}});
@@ -252,16 +266,24 @@ mod tests {
                 usage: &Default::default(),
             };
             let plan = crate::nodes::Nodes.plan(&context, &Key::new("", "n0"));
-            let at = |wanted: fn(&Action) -> bool| plan.actions.iter().position(wanted);
-            let told = at(|a| matches!(a, Action::Conditions { .. }));
-            assert_eq!(told.is_some(), expect, "{conditions}");
-            assert!(told < at(|a| matches!(a, Action::Delete { .. })), "{conditions}");
-            let Some(Action::Conditions { conditions: told, .. }) = told.map(|at| &plan.actions[at]) else { return };
-            let expect = json!([{"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
+            let position_of = |predicate: fn(&Action) -> bool| plan.actions.iter().position(predicate);
+            let condition_index = position_of(|a| matches!(a, Action::Conditions { .. }));
+
+            assert_eq!(condition_index.is_some(), expected, "{conditions}");
+            assert!(condition_index < position_of(|a| matches!(a, Action::Delete { .. })), "{conditions}");
+
+            let Some(Action::Conditions { conditions: written, .. }) =
+                condition_index.map(|index| &plan.actions[index])
+            else {
+                return;
+            };
+            let expected = json!([{"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
                 "message": "Taint manager: deleting due to NoExecute taint", "lastTransitionTime": "1970-01-01T00:16:40Z",
                 "observedGeneration": 3}]);
-            assert_eq!(json!(told), expect);
+
+            assert_eq!(json!(written), expected);
         };
+
         check(Value::Null, true);
         check(json!([{"type": "Ready", "status": "True"}]), true);
         check(json!([{"type": "DisruptionTarget", "status": "False"}]), true);
@@ -290,6 +312,7 @@ mod tests {
             reached: &|_| true,
             usage: &Default::default(),
         };
+
         let taints = |plan: Plan| {
             let update = plan.actions.into_iter().find_map(|a| match a {
                 Action::Update { object, .. } => Some(object["spec"]["taints"].clone()),
@@ -297,6 +320,7 @@ mod tests {
             });
             update.unwrap_or_default()
         };
+
         let written = taints(crate::nodes::Nodes.plan(&context, &Key::new("", "n0")));
         assert_eq!(written[0]["timeAdded"], "1970-01-01T00:16:40Z", "{written}");
     }

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_pod_moves_only_after_a_confirmed_lease_has_expired() {
-        let check = |what: &str, node_patch: Value, pod_patch: Value, lapsed: bool, expect: &str| {
+        let check = |case: &str, node_patch: Value, pod_patch: Value, lapsed: bool, expected: &str| {
             let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:16:35Z"}]);
             let node = json!({"metadata": {"annotations": {TTL: "0"}}, "spec": {"podCIDR": "10.42.0.0/24", "taints": taints},
                 "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
@@ -98,20 +98,25 @@ mod tests {
                 "spec": {"nodeName": "n", "containers": []},
                 "status": {"phase": "Running", "conditions": [{"type": LEASED, "status": "True", "message": "5"}]}});
             let mut pod = object("v1", "Pod", "db-0", pod);
+
             merge(&mut pod, pod_patch);
             let world = World::of(nodes.into_iter().chain([pod])).with_lost_nodes(&["n"]);
             let world = if lapsed { world.lapsed() } else { world };
             let lines = world.lines(&world.plan(&Nodes, "n"));
-            let acts =
+            let is_pod_action =
                 |line: &&String| ["delete", "patch pods", "warning Pod"].iter().any(|verb| line.starts_with(verb));
-            let first = lines.iter().find(acts).and_then(|line| line.split(':').next());
-            assert_eq!(first.unwrap_or_default(), expect, "{what}: {lines:?}");
+            let first = lines.iter().find(is_pod_action).and_then(|line| line.split(':').next());
+
+            assert_eq!(first.unwrap_or_default(), expected, "{case}: {lines:?}");
         };
-        let (moves, stays) = ("delete pods d/db-0 0s", "warning Pod d/db-0 NotMoved");
+
+        let moves = "delete pods d/db-0 0s";
+        let stays = "warning Pod d/db-0 NotMoved";
         let annotated = |name: &str, value: &str| json!({"metadata": {"annotations": {name: value}}});
         let deleted = |grace: i64| json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z", "deletionGracePeriodSeconds": grace}});
         let unconfirmed = || json!({"status": {"conditions": []}});
-        check("the lease lasts", json!({}), json!({}), false, "");
+
+        check("the lease is still valid", json!({}), json!({}), false, "");
         check("the lease has expired", json!({}), json!({}), true, moves);
         check("the node is not marked yet", json!({"spec": {"taints": []}}), json!({}), true, "");
         check("never confirmed", json!({}), unconfirmed(), true, stays);

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn the_lease_request_follows_the_policy() {
-        let check = |nodes: &[&str], annotations: Value, expect: &[&str]| {
+        let check = |nodes: &[&str], annotations: Value, expected: &[&str]| {
             let metadata =
                 json!({"annotations": annotations, "ownerReferences": owned_by("apps/v1", "StatefulSet", "db")});
             let pod = object("v1", "Pod", "db-0", json!({"metadata": metadata, "spec": {"nodeName": "a"}}));
@@ -91,8 +91,10 @@ mod tests {
                 Action::UniqueEvent(event) => event.reason.to_owned(),
                 other => panic!("{other:?}"),
             };
-            assert_eq!(plan.actions.iter().map(describe).collect::<Vec<_>>(), expect, "{annotations}");
+
+            assert_eq!(plan.actions.iter().map(describe).collect::<Vec<_>>(), expected, "{annotations}");
         };
+
         check(&["a", "b"], json!({}), &[]);
         check(&["a", "b"], json!({FAILOVER: "fence"}), &["lease \"7\""]);
         check(&["a", "b"], json!({FAILOVER: "fence", LEASE: "5"}), &[]);

@@ -146,21 +146,27 @@ mod tests {
 
     #[test]
     fn assigns_first_free_subnet() {
-        let is = |what: &str, nodes: &[Value], expect: &[&str]| {
-            let given = |word: &&str| {
-                let (name, n) = word.split_once(' ').expect("a node and a number");
+        let check_subnets = |case: &str, nodes: &[Value], expected: &[&str]| {
+            let patch_line = |assignment: &&str| {
+                let (name, n) = assignment.split_once(' ').expect("a node and a number");
                 format!("patch nodes {name} spec.podCIDR=10.42.{n}.0/24 spec.podCIDRs=[\"10.42.{n}.0/24\"]")
             };
-            let expect: Vec<String> = expect.iter().map(given).collect();
-            check(what, &World::of(nodes.to_vec()), &Subnets, "", &expect.iter().map(|l| &**l).collect::<Vec<_>>());
+            let expected: Vec<String> = expected.iter().map(patch_line).collect();
+            check(case, &World::of(nodes.to_vec()), &Subnets, "", &expected.iter().map(|l| &**l).collect::<Vec<_>>());
         };
-        is("the first node", &[node("n", None)], &["n 0"]);
-        is("every node has a subnet", &[node("n", Some("10.42.0.0/24"))], &[]);
-        is("several at once", &[node("a", None), node("b", None), node("c", Some("10.42.0.0/24"))], &["a 1", "b 2"]);
+
+        check_subnets("the first node", &[node("n", None)], &["n 0"]);
+        check_subnets("every node has a subnet", &[node("n", Some("10.42.0.0/24"))], &[]);
+        check_subnets(
+            "several at once",
+            &[node("a", None), node("b", None), node("c", Some("10.42.0.0/24"))],
+            &["a 1", "b 2"],
+        );
+
         let hole = [node("a", Some("10.42.0.0/24")), node("b", Some("10.42.2.0/24")), node("c", None), node("d", None)];
-        is("a hole", &hole, &["c 1", "d 3"]);
-        is(
-            "parts of other sizes",
+        check_subnets("a gap between subnets", &hole, &["c 1", "d 3"]);
+        check_subnets(
+            "subnets of other sizes",
             &[node("a", Some("10.42.0.0/23")), node("b", Some("10.42.2.128/25")), node("c", None)],
             &["c 3"],
         );
@@ -172,15 +178,18 @@ mod tests {
         world.settings.pod_ranges[0].node_prefix = 22;
         world.settings.pod_ranges.insert(0, PodRange { base: "fd42::".parse().unwrap(), prefix: 56, node_prefix: 64 });
         let line = r#"patch nodes b spec.podCIDR=fd42:0:0:1::/64 spec.podCIDRs=["fd42:0:0:1::/64","10.42.0.0/22"]"#;
-        check("both", &world, &Subnets, "", &[line]);
+
+        check("dual-stack", &world, &Subnets, "", &[line]);
     }
 
     #[test]
     fn uses_next_range_when_full() {
         let mut world = World::of([node("a", Some("10.42.0.0/24")), node("b", None), node("c", None)]);
         world.settings.pod_ranges = vec![PodRange::of([10, 42, 0, 0], 23), PodRange::of([10, 9, 0, 0], 16)];
-        let given = |name, part| format!(r#"patch nodes {name} spec.podCIDR={part} spec.podCIDRs=["{part}"]"#);
-        check("two ranges", &world, &Subnets, "", &[&given("b", "10.42.1.0/24"), &given("c", "10.9.0.0/24")]);
+        let patch_line =
+            |name, subnet| format!(r#"patch nodes {name} spec.podCIDR={subnet} spec.podCIDRs=["{subnet}"]"#);
+
+        check("two ranges", &world, &Subnets, "", &[&patch_line("b", "10.42.1.0/24"), &patch_line("c", "10.9.0.0/24")]);
     }
 
     #[test]
@@ -189,6 +198,7 @@ mod tests {
         let line = format!(
             "patch nodes n spec.podCIDR=10.42.0.0/24 spec.podCIDRs=[\"10.42.0.0/24\"] metadata.annotations.{TTL}=0"
         );
+
         check("a new node", &World::of([new]), &Subnets, "", &[&line]);
     }
 
@@ -203,13 +213,16 @@ mod tests {
     #[test]
     fn only_unassigned_or_deleted_nodes_trigger_allocation() {
         let mut world = World::of([]);
-        let (unassigned, given) = (node("a", None), node("b", Some("10.42.0.0/24")));
-        let concerned = |world: &World, change: &Change| !Subnets.keys(&world.view, change).is_empty();
+        let unassigned = node("a", None);
+        let assigned = node("b", Some("10.42.0.0/24"));
+        let triggers_allocation = |world: &World, change: &Change| !Subnets.keys(&world.view, change).is_empty();
         let change = world.put(unassigned);
-        assert!(concerned(&world, &change));
-        let change = world.put(given.clone());
-        assert!(!concerned(&world, &change));
-        let change = world.remove(&given);
-        assert!(concerned(&world, &change));
+
+        assert!(triggers_allocation(&world, &change));
+        let change = world.put(assigned.clone());
+        assert!(!triggers_allocation(&world, &change));
+
+        let change = world.remove(&assigned);
+        assert!(triggers_allocation(&world, &change));
     }
 }

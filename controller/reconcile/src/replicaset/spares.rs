@@ -142,6 +142,7 @@ mod tests {
             let taints = lost.contains(&name).then(|| json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]));
             object("v1", "Node", name, json!({"spec": {"taints": taints}}))
         });
+
         let pods = pods.iter().map(|(name, node, ready)| {
             let annotations = if name.starts_with("spare") { json!({SPARE_FOR: "first"}) } else { json!({}) };
             let status = |holds: bool| if holds { "True" } else { "False" };
@@ -152,6 +153,7 @@ mod tests {
             let rest = json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"phase": "Running", "conditions": conditions}});
             object("v1", "Pod", name, rest)
         });
+
         let set = object("apps/v1", "ReplicaSet", "web", json!({"spec": spec}));
         World::of(nodes.into_iter().chain(pods).chain([set])).with_lost_nodes(lost)
     }
@@ -167,18 +169,21 @@ mod tests {
 
     #[test]
     fn the_original_outlives_its_spare() {
-        let check = |what, replicas, lost: &[&str], pods: &[Row], expect: &str| {
-            assert_eq!(writes(&world(replicas, lost, pods)), expect, "{what}");
+        let check = |case, replicas, lost: &[&str], pods: &[Row], expected: &str| {
+            assert_eq!(writes(&world(replicas, lost, pods)), expected, "{case}");
         };
-        let (lost, back, spare) = (("first", "a", false), ("first", "a", true), ("spare1", "b", true));
+        let lost = ("first", "a", false);
+        let recovered = ("first", "a", true);
+        let spare = ("spare1", "b", true);
+
         check("the node is lost", 1, &["a"], &[lost], "+\"first\"");
         check("most nodes are lost", 1, &["a", "b", "c"], &[lost], "");
         check("the spare serves", 1, &["a"], &[lost, spare], "");
         check("the spare's node is lost too", 1, &["a", "b"], &[lost, spare], "+\"first\"");
         check("the node is back and the pod is not ready", 1, &[], &[lost, spare], "");
         check("neither is ready", 1, &[], &[lost, ("spare1", "b", false)], "-spare1");
-        check("the pod is back", 1, &[], &[back, spare], "-spare1");
-        check("back after two spares", 1, &["b"], &[back, spare, ("spare2", "c", true)], "-spare1 -spare2");
+        check("the pod is back", 1, &[], &[recovered, spare], "-spare1");
+        check("back after two spares", 1, &["b"], &[recovered, spare, ("spare2", "c", true)], "-spare1 -spare2");
         check("the original was deleted", 1, &["a"], &[spare], "");
         check("and its replacement cannot be scheduled", 1, &["a"], &[("spare1", "", false)], "-spare1");
         check("scaled up", 2, &["a"], &[lost, spare], "+null");

@@ -180,43 +180,43 @@ mod tests {
     }
 
     /// Returns the minute of the next attempt.
-    fn fail(pace: &mut OrderLimiter, situation: &str, severity: Severity) -> i64 {
+    fn fail(limiter: &mut OrderLimiter, situation: &str, severity: Severity) -> i64 {
         let attempt = Attempt { situation: situation.into(), severity, expiry: Some(at(9000)) };
-        pace.fail(&key(), attempt, &hosts("a b"), "no way", at(0));
-        pace.failure(&key()).unwrap().until.as_second() / 60
+        limiter.fail(&key(), attempt, &hosts("a b"), "no way", at(0));
+        limiter.failure(&key()).unwrap().until.as_second() / 60
     }
 
     #[test]
     fn failing_orders_slow_down_to_one_a_day_across_leaders() {
-        let mut pace = OrderLimiter::default();
+        let mut limiter = OrderLimiter::default();
         let waits = [0; 9].map(|_| {
-            let minute = fail(&mut pace, "a", Severity::Order);
-            let stored = skiff_json::to_vec(pace.failure(&key()).unwrap()).unwrap();
-            pace = OrderLimiter::resume([(key(), skiff_json::from_slice(&stored).unwrap())].into());
+            let minute = fail(&mut limiter, "a", Severity::Order);
+            let stored = skiff_json::to_vec(limiter.failure(&key()).unwrap()).unwrap();
+            limiter = OrderLimiter::resume([(key(), skiff_json::from_slice(&stored).unwrap())].into());
             minute
         });
         assert_eq!(waits, [1, 5, 20, 55, 180, 360, 720, 1440, 1440]);
 
         let cases = [("a", 1439), ("a", 1440), ("b", 0)];
-        assert_eq!(cases.map(|(situation, minute)| pace.waits(&key(), situation, at(minute))), [true, false, false]);
-        assert_eq!(pace.expiries(), [(key(), at(9000))].into());
+        assert_eq!(cases.map(|(situation, minute)| limiter.waits(&key(), situation, at(minute))), [true, false, false]);
+        assert_eq!(limiter.expiries(), [(key(), at(9000))].into());
     }
 
     #[test]
     fn the_wait_depends_on_what_has_failed() {
-        let mut pace = OrderLimiter::default();
-        assert_eq!([0; 6].map(|_| fail(&mut pace, "a", Severity::Local)), [1, 5, 20, 55, 55, 55]);
-        assert_eq!(fail(&mut pace, "b", Severity::Final), 1440);
-        assert_eq!([Severity::Local, Severity::Order].map(|severity| fail(&mut pace, "b", severity)), [55, 1440]);
-        assert_eq!(fail(&mut pace, "c", Severity::Order), 1);
+        let mut limiter = OrderLimiter::default();
+        assert_eq!([0; 6].map(|_| fail(&mut limiter, "a", Severity::Local)), [1, 5, 20, 55, 55, 55]);
+        assert_eq!(fail(&mut limiter, "b", Severity::Final), 1440);
+        assert_eq!([Severity::Local, Severity::Order].map(|severity| fail(&mut limiter, "b", severity)), [55, 1440]);
+        assert_eq!(fail(&mut limiter, "c", Severity::Order), 1);
     }
 
     #[test]
     fn a_long_wait_is_reported_again_before_its_event_expires() {
-        let mut pace = OrderLimiter::default();
-        fail(&mut pace, "a", Severity::Final);
+        let mut limiter = OrderLimiter::default();
+        fail(&mut limiter, "a", Severity::Final);
 
-        let reports = [0, 54, 60].map(|minute| pace.take_report(&key(), at(minute)));
+        let reports = [0, 54, 60].map(|minute| limiter.take_report(&key(), at(minute)));
         assert!(reports[0].as_ref().unwrap().starts_with("no way; retrying in 24h, or once"), "{reports:?}");
         assert_eq!(reports[1], None);
         assert!(reports[2].as_ref().unwrap().ends_with("valid until 1970-01-07T06:00:00Z"), "{reports:?}");
@@ -224,24 +224,27 @@ mod tests {
 
     #[test]
     fn a_namespace_does_not_use_up_the_account() {
-        let mut pace = OrderLimiter::default();
-        assert_eq!((0..99).filter(|_| pace.spend("d", at(0))).count(), ORDERS_MAX);
-        for (namespace, minute, expect) in [("e", 0, true), ("d", 59, false), ("d", 60, true)] {
-            pace.prune(|_| false, at(minute));
-            assert_eq!(pace.spend(namespace, at(minute)), expect, "{namespace} {minute}");
+        let mut limiter = OrderLimiter::default();
+        assert_eq!((0..99).filter(|_| limiter.spend("d", at(0))).count(), ORDERS_MAX);
+
+        for (namespace, minute, expected) in [("e", 0, true), ("d", 59, false), ("d", 60, true)] {
+            limiter.prune(|_| false, at(minute));
+            assert_eq!(limiter.spend(namespace, at(minute)), expected, "{namespace} {minute}");
         }
     }
 
     #[test]
     fn retry_after_holds_its_hosts_despite_edits() {
-        let mut pace = OrderLimiter::default();
-        pace.hold(Some(hosts("a")), at(180));
-        assert_eq!(fail(&mut pace, "edited", Severity::Local), 180);
-        let held = [("a b", 179), ("a", 180), ("c", 0)].map(|(names, now)| pace.held_until(&hosts(names), at(now)));
+        let mut limiter = OrderLimiter::default();
+        limiter.hold(Some(hosts("a")), at(180));
+        assert_eq!(fail(&mut limiter, "edited", Severity::Local), 180);
+
+        let held = [("a b", 179), ("a", 180), ("c", 0)].map(|(names, now)| limiter.held_until(&hosts(names), at(now)));
         assert_eq!(held, [Some(at(180)), None, None]);
-        pace.hold(None, at(10));
-        assert_eq!(pace.held_until(&hosts("c"), at(0)), Some(at(10)));
-        pace.follow_config("another server");
-        assert_eq!(pace.held_until(&hosts("a"), at(0)), None);
+        limiter.hold(None, at(10));
+        assert_eq!(limiter.held_until(&hosts("c"), at(0)), Some(at(10)));
+
+        limiter.follow_config("another server");
+        assert_eq!(limiter.held_until(&hosts("a"), at(0)), None);
     }
 }

@@ -38,16 +38,17 @@ mod tests {
 
     #[test]
     fn records_seconds_and_dates_of_rate_limits() {
-        let check = |status: u16, value: &str, expect: Option<i64>| {
-            let (seen, headers) =
-                (RetryAfter::default(), HeaderMap::from_iter([(http::header::RETRY_AFTER, value.parse().unwrap())]));
-            seen.record(StatusCode::from_u16(status).unwrap(), &headers, Timestamp::UNIX_EPOCH);
-            assert_eq!(seen.take().map(Timestamp::as_second), expect, "{status} {value}");
-        };
-        check(429, "7200", Some(7200));
-        check(503, "Thu, 01 Jan 1970 03:00:00 GMT", Some(10_800));
-        check(429, "99999999999", Some(WAIT_MAX.as_secs()));
-        check(429, "soon", None);
-        check(200, "3", None);
+        for (status, value, expected) in [
+            (429, "7200", Some(7200)),
+            (503, "Thu, 01 Jan 1970 03:00:00 GMT", Some(10_800)),
+            (429, "99999999999", Some(WAIT_MAX.as_secs())),
+            (429, "soon", None),
+            (200, "3", None),
+        ] {
+            let retry_after = RetryAfter::default();
+            let headers = HeaderMap::from_iter([(http::header::RETRY_AFTER, value.parse().unwrap())]);
+            retry_after.record(StatusCode::from_u16(status).unwrap(), &headers, Timestamp::UNIX_EPOCH);
+            assert_eq!(retry_after.take().map(Timestamp::as_second), expected, "{status} {value}");
+        }
     }
 }

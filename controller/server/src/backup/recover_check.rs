@@ -97,15 +97,15 @@ mod tests {
     #[test]
     fn recovery_is_rejected_while_a_node_sees_a_quorum() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        let sees = |revision, reachable, serving| {
+        let survey_of = |revision, reachable, serving| {
             Some(Survey { revision, reachable: list(reachable), serving: list(serving) })
         };
         let check = |survey| evaluate(&[("a1".into(), survey)], &list("s2 s3"), 7).map(|warnings| warnings.concat());
 
-        assert_eq!(check(sees(7, "s1", "")), Ok(String::new()));
-        assert!(check(sees(9, "s1 s2 s3", "s2 s3")).unwrap_err().contains("quorum (s2, s3)"));
-        assert!(check(sees(7, "s1 s2", "")).unwrap().contains("the server at s2"));
-        assert!(check(sees(8, "s1", "")).unwrap().contains("changes that this server lacks"));
+        assert_eq!(check(survey_of(7, "s1", "")), Ok(String::new()));
+        assert!(check(survey_of(9, "s1 s2 s3", "s2 s3")).unwrap_err().contains("quorum (s2, s3)"));
+        assert!(check(survey_of(7, "s1 s2", "")).unwrap().contains("the server at s2"));
+        assert!(check(survey_of(8, "s1", "")).unwrap().contains("changes that this server lacks"));
         assert!(check(None).unwrap().contains("1 of 1 nodes could not be queried (a1)"));
     }
 }

@@ -143,6 +143,7 @@ mod tests {
     fn revisions_are_never_reused() {
         let at = |time: &str| time.parse::<Timestamp>().unwrap();
         let first = next_revision(500, at("2026-12-01T00:00:00Z"));
+
         // The same backup, restored again after a minute of 50,000 writes a second.
         assert!(next_revision(500, at("2026-12-01T00:01:00Z")) > first + 3_000_000);
         assert_eq!(next_revision(first, Timestamp::UNIX_EPOCH), first + 1_000_000_000);

@@ -265,12 +265,14 @@ mod tests {
     fn restricts_permissions_of_existing_directory() {
         let temporary = skiff_test_support::temp_dir("files");
         let base = temporary.path().to_owned();
-        let deep = base.join("server/store/wal");
-        std::fs::create_dir_all(&deep).unwrap();
-        std::fs::write(deep.join("1.log"), "every Secret").unwrap();
+        let wal_dir = base.join("server/store/wal");
+        std::fs::create_dir_all(&wal_dir).unwrap();
+        std::fs::write(wal_dir.join("1.log"), "every Secret").unwrap();
+
         for (path, mode) in [("server", 0o755), ("server/store", 0o755), ("server/store/wal/1.log", 0o644)] {
             std::fs::set_permissions(base.join(path), PermissionsExt::from_mode(mode)).unwrap();
         }
+
         ServerFiles::new(base.clone()).unwrap();
         for (path, mode) in
             [("server", 0o700), ("server/store", 0o700), ("server/store/wal", 0o700), ("server/store/wal/1.log", 0o600)]
@@ -294,10 +296,11 @@ mod tests {
                 ["one", "another", "third", "fourth"].map(|content| scope.spawn(writer(content))).into();
             writers.into_iter().for_each(|w| w.join().unwrap().unwrap());
         });
-        let left: Vec<_> = std::fs::read_dir(base.join("server"))
+        let remaining: Vec<_> = std::fs::read_dir(base.join("server"))
             .unwrap()
             .map(|e| e.unwrap().file_name().into_string().unwrap())
             .collect();
-        assert_eq!(left, ["admin.kubeconfig"]);
+
+        assert_eq!(remaining, ["admin.kubeconfig"]);
     }
 }

@@ -64,18 +64,20 @@ mod tests {
 
     #[test]
     fn families_must_fit_each_other() {
-        let check = |pods: &str, services: &str, advertise: &str, expect: &str| {
-            let read = ClusterCidrs::read(pods, services, [24, 64], advertise.parse().unwrap());
-            let said = read.map_or_else(|error| format!("{error:#}"), |ranges| format!("{} ranges", ranges.pods.len()));
-            assert!(said.contains(expect), "{pods} {services}: {said}");
-        };
-        check("10.42.0.0/16,fd42::/56", "10.43.0.0/16,fd43::/112", "192.0.2.1", "2 ranges");
-        check("fd42::/56", "fd43::/112", "fd31::1", "1 ranges");
-        check("fd42::/56", "fd43::/112", "192.0.2.1", "--advertise");
-        check("10.42.0.0/16,fd42::/56", "10.43.0.0/16", "192.0.2.1", "the same families");
-        check("10.42.0.0/16,fd42::/56,10.52.0.0/16", "10.43.0.0/16,fd43::/112", "192.0.2.1", "3 ranges");
-        check("10.42.0.0/16,10.42.128.0/17", "10.43.0.0/16", "192.0.2.1", "overlap");
-        check("fd42::/80", "fd43::/112", "fd31::1", "too small");
-        check("10.42.0.0/16", "10.43.0.0/31", "192.0.2.1", "8 to 30");
+        for (pods, services, advertise, expected) in [
+            ("10.42.0.0/16,fd42::/56", "10.43.0.0/16,fd43::/112", "192.0.2.1", "2 ranges"),
+            ("fd42::/56", "fd43::/112", "fd31::1", "1 ranges"),
+            ("fd42::/56", "fd43::/112", "192.0.2.1", "--advertise"),
+            ("10.42.0.0/16,fd42::/56", "10.43.0.0/16", "192.0.2.1", "the same families"),
+            ("10.42.0.0/16,fd42::/56,10.52.0.0/16", "10.43.0.0/16,fd43::/112", "192.0.2.1", "3 ranges"),
+            ("10.42.0.0/16,10.42.128.0/17", "10.43.0.0/16", "192.0.2.1", "overlap"),
+            ("fd42::/80", "fd43::/112", "fd31::1", "too small"),
+            ("10.42.0.0/16", "10.43.0.0/31", "192.0.2.1", "8 to 30"),
+        ] {
+            let result = ClusterCidrs::read(pods, services, [24, 64], advertise.parse().unwrap());
+            let outcome =
+                result.map_or_else(|error| format!("{error:#}"), |ranges| format!("{} ranges", ranges.pods.len()));
+            assert!(outcome.contains(expected), "{pods} {services}: {outcome}");
+        }
     }
 }

@@ -230,9 +230,11 @@ mod tests {
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
+
         if !group.is_empty() {
             params.distinguished_name.push(DnType::OrganizationName, group);
         }
+
         params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
     }
 
@@ -247,53 +249,69 @@ mod tests {
     fn signs_only_permitted_requests() {
         skiff_identity::install_crypto();
         let now = "2026-01-01T00:10:00Z".parse().unwrap();
-        let joined = csr_pem("system:node:n", "system:nodes", &[]);
-        let key = skiff_identity::request_key_hash(&joined).ok();
+        let node_csr = csr_pem("system:node:n", "system:nodes", &[]);
+        let key = skiff_identity::request_key_hash(&node_csr).ok();
         let key_of = |node: &str| key.clone().filter(|_| node == "n");
-        let check = |what: &str, object: Value, expect: &str| {
+
+        let check = |case: &str, object: Value, expected: &str| {
             let found = match next(&object, now, &key_of) {
-                CsrAction::Sign { lifetime: life, .. } => format!("signed for {} s", life.as_secs()),
+                CsrAction::Sign { lifetime, .. } => format!("signed for {} s", lifetime.as_secs()),
                 CsrAction::Reject(reason) => reason,
                 other => format!("{other:?}"),
             };
-            assert!(found.contains(expect), "{what}: {found}");
+            assert!(found.contains(expected), "{case}: {found}");
         };
-        let (ann, client) = (csr_pem("ann", "devs", &[]), ["client auth"].as_slice());
+
+        let ann = csr_pem("ann", "devs", &[]);
+        let client = ["client auth"].as_slice();
         check("not approved", object(&ann, CLIENTS, client, &[]), "Nothing");
         check("approved", object(&ann, CLIENTS, client, &["Approved"]), "signed for 7200 s");
-        check("and denied", object(&ann, CLIENTS, client, &["Approved", "Denied"]), "Nothing");
+        check("approved and denied", object(&ann, CLIENTS, client, &["Approved", "Denied"]), "Nothing");
         check("another signer", object(&ann, "example.com/x", client, &["Approved"]), "Nothing");
-        check("for a server", object(&ann, CLIENTS, &["server auth"], &["Approved"]), "usages did not match");
-        check("a node's own key", object(&joined, KUBELETS, client, &["Approved"]), "signed");
-        for (what, name, group, hosts, expect) in [
+        check("server usage", object(&ann, CLIENTS, &["server auth"], &["Approved"]), "usages did not match");
+        check("a node's own key", object(&node_csr, KUBELETS, client, &["Approved"]), "signed");
+
+        for (case, name, group, hosts, expected) in [
             ("another key", "system:node:n", "system:nodes", [].as_slice(), "no node \"n\" with this key"),
             ("a node that never joined", "system:node:m", "system:nodes", &[], "skiff token create"),
             ("a user", "ann", "devs", &[], "subject organization"),
             ("a host", "system:node:n", "system:nodes", &["n"], "subjectAltNames are not allowed"),
         ] {
-            check(what, object(&csr_pem(name, group, hosts), KUBELETS, client, &["Approved"]), expect);
+            check(case, object(&csr_pem(name, group, hosts), KUBELETS, client, &["Approved"]), expected);
         }
-        let both =
+
+        let two_groups =
             CsrSubject { name: "ann".into(), organizations: vec!["devs".into(), "ops".into()], ..Default::default() };
-        assert_eq!(validate_client(&both, &["client auth".into()]), None);
+        assert_eq!(validate_client(&two_groups, &["client auth".into()]), None);
+
         for group in RESERVED_GROUPS {
             check(group, object(&csr_pem("ann", group, &[]), CLIENTS, client, &["Approved"]), "cannot be requested");
         }
-        check("no request at all", object("x", CLIENTS, client, &["Approved"]), "certificate");
+
+        check("a malformed request", object("x", CLIENTS, client, &["Approved"]), "certificate");
         let serving = ["server auth", "digital signature"].as_slice();
         let node = |hosts: &[&str]| csr_pem("system:node:n", "system:nodes", hosts);
-        check("a node's server", object(&node(&["n"]), SERVING, serving, &["Approved"]), "signed");
-        check("of no host", object(&node(&[]), SERVING, serving, &["Approved"]), "subjectAltName is required");
-        check("not a node's", object(&ann, SERVING, serving, &["Approved"]), "subject organization");
+        check("a node's serving certificate", object(&node(&["n"]), SERVING, serving, &["Approved"]), "signed");
+        check(
+            "a serving certificate without hosts",
+            object(&node(&[]), SERVING, serving, &["Approved"]),
+            "subjectAltName is required",
+        );
+        check(
+            "a serving certificate for a user",
+            object(&ann, SERVING, serving, &["Approved"]),
+            "subject organization",
+        );
     }
 
     #[test]
     fn deletes_expired_requests() {
-        let check = |conditions: &[&str], minutes: i64, expect: bool| {
+        let check = |conditions: &[&str], minutes: i64, expected: bool| {
             let now = "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_mins(minutes);
             let found = next(&object("", "example.com/x", &[], conditions), now, &|_| None);
-            assert_eq!(found == CsrAction::Delete, expect, "{conditions:?} after {minutes} min");
+            assert_eq!(found == CsrAction::Delete, expected, "{conditions:?} after {minutes} min");
         };
+
         check(&[], 23 * 60, false);
         check(&[], 25 * 60, true);
         check(&["Denied"], 59, false);

@@ -75,10 +75,12 @@ mod tests {
             Subject::Kubelet { names, addresses, .. } => (names.len(), addresses.len()),
             other => panic!("{other:?}"),
         };
+
         assert_eq!(count("a1", "192.0.2.2"), (1, 1));
         for node in ["s1", "api.example", "a.lb.example", "kubernetes.default.svc", "localhost", SERVER_NAME] {
             assert_eq!(count(node, "2001:db8::2"), (0, 1), "{node}");
         }
+
         for address in ["192.0.2.1", "::ffff:192.0.2.1", "2001:DB8:0::1", "10.43.0.1", "127.0.0.1", "text"] {
             assert_eq!(count("a1", address), (1, 0), "{address}");
         }

@@ -229,16 +229,19 @@ mod tests {
     #[test]
     fn finds_image_by_tag_and_digest() {
         let digest = |byte: &str| format!("sha256:{}", byte.repeat(64));
-        let fill =
+        let expand_digests =
             |text: &str| text.replace("@a", &format!("@{}", digest("a"))).replace("@b", &format!("@{}", digest("b")));
+
         // Sorted, as in the catalog.
         let names = ["docker.io/library/nginx:1.27", "docker.io/library/nginx:1.28@a", "docker.io/library/nginx@b"];
-        let record = |name: &&str| pb::ImageRecord { reference: fill(name), ..Default::default() };
+        let record = |name: &&str| pb::ImageRecord { reference: expand_digests(name), ..Default::default() };
         let records: Vec<_> = names.iter().map(record).collect();
-        let check = |asked: &str, expect: Option<usize>| {
-            let found = match_record(&records, &ImageName::parse(&fill(asked)).unwrap());
-            assert_eq!(found, expect.map(|n| &records[n]), "{asked}");
+
+        let check = |reference: &str, expected: Option<usize>| {
+            let found = match_record(&records, &ImageName::parse(&expand_digests(reference)).unwrap());
+            assert_eq!(found, expected.map(|n| &records[n]), "{reference}");
         };
+
         check("nginx:1.27", Some(0));
         check("nginx:1.28@a", Some(1));
         check("nginx@a", Some(1));

@@ -83,15 +83,16 @@ mod tests {
     #[test]
     fn registry_aliases_map_to_one_name() {
         let aliases = ["192.0.2.1:6443".to_owned(), "registry.example".to_owned()];
-        let check = |reference: &str, expect: &str| {
+        for (reference, expected) in [
+            ("192.0.2.1:6443/shop/web:1", "skiff.local/shop/web:1"),
+            ("registry.example/web", "skiff.local/web:latest"),
+            ("skiff.local/shop/web:1", "skiff.local/shop/web:1"),
+            ("192.0.2.1:5000/shop/web:1", "192.0.2.1:5000/shop/web:1"),
+            ("web:1", "docker.io/library/web:1"),
+        ] {
             let name = canonicalize(ImageName::parse(reference).unwrap(), &aliases);
-            assert_eq!(name.to_string(), expect, "{reference}");
-        };
-        check("192.0.2.1:6443/shop/web:1", "skiff.local/shop/web:1");
-        check("registry.example/web", "skiff.local/web:latest");
-        check("skiff.local/shop/web:1", "skiff.local/shop/web:1");
-        check("192.0.2.1:5000/shop/web:1", "192.0.2.1:5000/shop/web:1");
-        check("web:1", "docker.io/library/web:1");
+            assert_eq!(name.to_string(), expected, "{reference}");
+        }
     }
 
     #[tokio::test]

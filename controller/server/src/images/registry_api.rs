@@ -149,16 +149,17 @@ mod tests {
 
     #[test]
     fn a_repository_is_in_a_namespace() {
-        let check = |path: &str, namespace: &str, name: &str| {
+        for (path, namespace, name) in [
+            ("shop/web", "shop", "web"),
+            ("skiff.local/shop/web", "shop", "web"),
+            ("shop/web/admin", "shop", "web/admin"),
+            ("web", "", "web"),
+            // Images with public names are cluster-scoped, since other tenants may run them.
+            ("docker.io/library/nginx", "", "docker.io/library/nginx"),
+            ("localhost/shop", "", "localhost/shop"),
+        ] {
             let found = right(skiff_registry::Permission::Push, &Repository::read(path).unwrap());
             assert_eq!((found.namespace.as_str(), found.name.as_str()), (namespace, name), "{path}");
-        };
-        check("shop/web", "shop", "web");
-        check("skiff.local/shop/web", "shop", "web");
-        check("shop/web/admin", "shop", "web/admin");
-        check("web", "", "web");
-        // Images with public names are cluster-scoped, since other tenants may run them.
-        check("docker.io/library/nginx", "", "docker.io/library/nginx");
-        check("localhost/shop", "", "localhost/shop");
+        }
     }
 }

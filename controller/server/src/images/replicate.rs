@@ -246,24 +246,27 @@ mod tests {
         let store = ImageStore::open(&dir, &[]).unwrap();
         let put = |text: &str| store.put_blob(text.as_bytes(), None).unwrap().0.to_string();
         let config = put("{}");
-        let whole = put(&format!(r#"{{"config":{{"digest":"{config}"}}}}"#));
-        let part = put(&format!(r#"{{"config":{{"digest":"{}"}}}}"#, Digest::of(b"never")));
-        let elsewhere = Digest::of(b"elsewhere").to_string();
-        let check = |manifests: &[(&str, u64)], expect: Option<usize>| {
+        let complete = put(&format!(r#"{{"config":{{"digest":"{config}"}}}}"#));
+        let incomplete = put(&format!(r#"{{"config":{{"digest":"{}"}}}}"#, Digest::of(b"never")));
+        let missing = Digest::of(b"elsewhere").to_string();
+
+        let check = |manifests: &[(&str, u64)], expected: Option<usize>| {
             let record = |(manifest, size): &(&str, u64)| pb::ImageRecord {
                 manifest: (*manifest).to_owned(),
                 size: *size,
                 ..Default::default()
             };
-            let catalogue: Vec<_> = manifests.iter().map(record).collect();
-            assert_eq!(referenced_digests(&store, &catalogue).map(|named| named.len()), expect, "{manifests:?}");
+            let catalog: Vec<_> = manifests.iter().map(record).collect();
+            assert_eq!(referenced_digests(&store, &catalog).map(|digests| digests.len()), expected, "{manifests:?}");
         };
+
         check(&[], Some(0));
-        check(&[(&whole, 1)], Some(2));
-        check(&[(&whole, 1), (&part, 1)], None);
-        check(&[(&whole, 1), (&elsewhere, 1)], None);
-        check(&[(&whole, 1), ("", 1)], None);
+        check(&[(&complete, 1)], Some(2));
+        check(&[(&complete, 1), (&incomplete, 1)], None);
+        check(&[(&complete, 1), (&missing, 1)], None);
+        check(&[(&complete, 1), ("", 1)], None);
+
         // An image that does not fit must not block collection.
-        check(&[(&whole, 1), (&elsewhere, u64::MAX)], Some(2));
+        check(&[(&complete, 1), (&missing, u64::MAX)], Some(2));
     }
 }

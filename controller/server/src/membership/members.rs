@@ -124,11 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_by_name_or_id() {
+    fn finds_server_by_name_or_id() {
         let member = |id, name: &str| Member { id, name: name.into(), ..Default::default() };
         let members = [member(0xa1, "s1"), member(0xb2, "s2")];
         assert_eq!(find(&members, "s2"), Ok(0xb2));
         assert_eq!(find(&members, "a1"), Ok(0xa1));
+
         let missing = find(&members, "s9").unwrap_err();
         assert!(missing.contains("s1, s2"), "{missing}");
     }

@@ -523,7 +523,7 @@ mod tests {
     #[test]
     fn unparsable_expiration_counts_as_expired() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-        for (text, expect) in [
+        for (text, expected) in [
             ("", TokenValidity::Valid),
             ("2026-01-01T00:00:01Z", TokenValidity::Valid),
             ("2026-01-01T00:00:00Z", TokenValidity::Expired),
@@ -532,7 +532,7 @@ mod tests {
             ("2027-13-45", TokenValidity::Unreadable),
             (" ", TokenValidity::Unreadable),
         ] {
-            assert_eq!(token_validity(text, now), expect, "{text:?}");
+            assert_eq!(token_validity(text, now), expected, "{text:?}");
         }
     }
 }

@@ -70,35 +70,45 @@ mod tests {
 
     #[tokio::test]
     async fn limits_join_concurrency_and_duration() {
-        let soon = Duration::from_millis(500);
+        let timeout = Duration::from_millis(500);
         let joins = JoinLimiter::default();
-        let from = |n: usize| IpAddr::from([192, 0, 2, u8::try_from(n).unwrap_or(u8::MAX)]);
-        let good = || async { Ok(Response::new(Body::empty())) };
-        let mut held = Vec::new();
+        let source_ip = |n: usize| IpAddr::from([192, 0, 2, u8::try_from(n).unwrap_or(u8::MAX)]);
+        let succeed = || async { Ok(Response::new(Body::empty())) };
+        let mut stalled = Vec::new();
+
         // Requests that never complete.
-        let mut hold = async |source: usize| {
+        let mut stall_from = async |source: usize| {
             for _ in 0..PER_SOURCE_MAX {
-                let (joins, under_way) = (joins.clone(), joins.clone());
-                let before: usize = under_way.0.in_use();
-                held.push(tokio::spawn(async move {
-                    joins.run_with_timeout(soon, from(source), std::future::pending()).await
+                let observer = joins.clone();
+                let joins = joins.clone();
+                let before: usize = observer.0.in_use();
+                stalled.push(tokio::spawn(async move {
+                    joins.run_with_timeout(timeout, source_ip(source), std::future::pending()).await
                 }));
-                while under_way.0.in_use() == before {
+                while observer.0.in_use() == before {
                     tokio::task::yield_now().await;
                 }
             }
         };
-        hold(0).await;
-        assert_eq!(code(&joins.bounded(from(0), good()).await), Code::ResourceExhausted, "at once, not after a wait");
-        assert_eq!(code(&joins.bounded(from(1), good()).await), Code::Ok, "others join meanwhile");
+
+        stall_from(0).await;
+        assert_eq!(
+            code(&joins.bounded(source_ip(0), succeed()).await),
+            Code::ResourceExhausted,
+            "at once, not after a wait"
+        );
+        assert_eq!(code(&joins.bounded(source_ip(1), succeed()).await), Code::Ok, "others join meanwhile");
+
         for source in 1..TOTAL_MAX / PER_SOURCE_MAX {
-            hold(source).await;
+            stall_from(source).await;
         }
-        assert_eq!(code(&joins.bounded(from(200), good()).await), Code::ResourceExhausted, "the total limit");
-        for one in held {
-            assert_eq!(code(&one.await.unwrap()), Code::DeadlineExceeded);
+
+        assert_eq!(code(&joins.bounded(source_ip(200), succeed()).await), Code::ResourceExhausted, "the total limit");
+        for task in stalled {
+            assert_eq!(code(&task.await.unwrap()), Code::DeadlineExceeded);
         }
-        assert_eq!(code(&joins.bounded(from(0), good()).await), Code::Ok);
+
+        assert_eq!(code(&joins.bounded(source_ip(0), succeed()).await), Code::Ok);
         assert_eq!(joins.0.in_use(), 0);
     }
 }

@@ -118,11 +118,14 @@ mod tests {
 
     #[test]
     fn pod_status_preserves_other_writers_fields() {
-        let check = |reported: Value, before: Value, expect: Value| {
-            assert_eq!(pod_status(&reported, &before), expect, "{reported} after {before}");
+        let check = |reported: Value, before: Value, expected: Value| {
+            assert_eq!(pod_status(&reported, &before), expected, "{reported} after {before}");
         };
-        let (scheduled, ready) = (condition("PodScheduled", "True", "1"), condition("Ready", "True", "2"));
+        let scheduled = condition("PodScheduled", "True", "1");
+        let ready = condition("Ready", "True", "2");
+
         check(json!({"phase": "Running"}), json!(null), json!({"phase": "Running"}));
+
         // The scheduler's condition is preserved after the node's.
         check(
             json!({"conditions": [ready]}),
@@ -134,6 +137,7 @@ mod tests {
             json!({"conditions": [condition("Ready", "False", "1")]}),
             json!({"conditions": [ready]}),
         );
+
         // A resize condition that is no longer reported is removed.
         let resize = condition("PodResizePending", "True", "1");
         check(
@@ -141,23 +145,26 @@ mod tests {
             json!({"conditions": [resize, scheduled]}),
             json!({"conditions": [scheduled]}),
         );
+
         // Write-once fields are never cleared, but a reported value takes precedence.
-        let begun = json!({"qosClass": "Burstable", "startTime": "1", "podIP": "10.0.0.1"});
+        let started = json!({"qosClass": "Burstable", "startTime": "1", "podIP": "10.0.0.1"});
         check(
             json!({"phase": "Failed", "podIP": null}),
-            begun.clone(),
+            started.clone(),
             json!({"phase": "Failed", "qosClass": "Burstable", "startTime": "1"}),
         );
-        check(json!({"startTime": "2"}), begun, json!({"startTime": "2", "qosClass": "Burstable"}));
+        check(json!({"startTime": "2"}), started, json!({"startTime": "2", "qosClass": "Burstable"}));
+
         // Malformed values do not cause a panic.
         check(json!({"conditions": 7}), json!({"conditions": "x"}), json!({"conditions": 7}));
     }
 
     #[test]
     fn node_status_preserves_unreported_fields() {
-        let check = |reported: Value, before: Value, expect: Value| {
-            assert_eq!(node_status(&reported, &before), expect, "{reported} after {before}");
+        let check = |reported: Value, before: Value, expected: Value| {
+            assert_eq!(node_status(&reported, &before), expected, "{reported} after {before}");
         };
+
         check(json!({"phase": "x"}), json!(null), json!({"phase": "x", "conditions": null}));
         let attached = json!({"volumesAttached": [1], "capacity": {"cpu": "1"}, "conditions": []});
         check(
@@ -165,6 +172,7 @@ mod tests {
             attached,
             json!({"volumesAttached": [1], "capacity": {"cpu": "2"}, "conditions": []}),
         );
+
         // The transition time is that of the change, not of the report.
         let before = json!({"conditions": [condition("Ready", "True", "1"), condition("DiskPressure", "False", "1")]});
         let reported = json!({"conditions": [condition("Ready", "True", "5"), condition("DiskPressure", "True", "5")]});
@@ -178,9 +186,10 @@ mod tests {
     #[test]
     fn events_are_about_a_pod_or_the_node() {
         let now = Timestamp::from_second(100).unwrap();
-        let check = |event: pb::Event, expect: [&str; 5]| {
-            let made = super::event("n", &event, now);
-            let at = |pointer: &str| made.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let check = |event: pb::Event, expected: [&str; 5]| {
+            let created = super::event("n", &event, now);
+            let text_at =
+                |pointer: &str| created.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
             let found = [
                 "/metadata/namespace",
                 "/involvedObject/kind",
@@ -188,12 +197,14 @@ mod tests {
                 "/firstTimestamp",
                 "/involvedObject/fieldPath",
             ]
-            .map(at);
-            assert_eq!(found, expect, "{event:?}");
-            assert_eq!(made["count"], event.count.max(1));
+            .map(text_at);
+
+            assert_eq!(found, expected, "{event:?}");
+            assert_eq!(created["count"], event.count.max(1));
         };
+
         check(pb::Event::default(), ["default", "Node", "n", "1970-01-01T00:01:40Z", ""]);
-        let of_pod = pb::Event {
+        let pod_event = pb::Event {
             namespace: "a".into(),
             pod: "p".into(),
             first_unix_ms: 1000,
@@ -201,7 +212,8 @@ mod tests {
             field_path: "spec.containers{c}".into(),
             ..Default::default()
         };
-        check(of_pod, ["a", "Pod", "p", "1970-01-01T00:00:01Z", "spec.containers{c}"]);
+
+        check(pod_event, ["a", "Pod", "p", "1970-01-01T00:00:01Z", "spec.containers{c}"]);
     }
 
     #[test]

@@ -80,24 +80,28 @@ mod tests {
 
     #[test]
     fn missed_changes_trigger_full_resync() {
-        let check = |what: &str, batches: &[Option<usize>], expect: (usize, bool)| {
+        let check = |case: &str, batches: &[Option<usize>], expected: (usize, bool)| {
             let (sender, mut updates) = broadcast::channel(2);
             for size in batches {
-                let told = size.map_or(Changes::Everything, |size| {
+                let update = size.map_or(Changes::Everything, |size| {
                     let change = View::default()
                         .apply(&Resource::new("", "v1", "pods"), &Key::new("d", "p"), None)
-                        .expect("a deletion has no text that could be wrong");
+                        .expect("a deletion has no body to parse");
                     Changes::These(vec![change; size].into())
                 });
-                sender.send(told).expect("the receiver is open");
+                sender.send(update).expect("the receiver is open");
             }
-            let (mut batches, mut everything) = (0, false);
+
+            let mut batches = 0;
+            let mut everything = false;
             drain(&mut updates, |changes| match changes {
                 Changes::These(_) => batches += 1,
                 Changes::Everything => everything = true,
             });
-            assert_eq!((batches, everything), expect, "{what}");
+
+            assert_eq!((batches, everything), expected, "{case}");
         };
+
         check("nothing", &[], (0, false));
         check("two batches", &[Some(1), Some(3)], (2, false));
         check("the view was rebuilt", &[Some(1), None], (1, true));

@@ -358,16 +358,19 @@ mod tests {
         let config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         let api = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).unwrap();
         api.ready().await;
+
         let create = async |resource, object| {
             let kind = kinds::by_resource("", "v1", resource).unwrap();
-            let made = api.client(UserInfo::apiserver()).create(&kind, "default", object).await.unwrap();
-            made["metadata"]["uid"].as_str().unwrap().to_owned()
+            let created = api.client(UserInfo::apiserver()).create(&kind, "default", object).await.unwrap();
+            created["metadata"]["uid"].as_str().unwrap().to_owned()
         };
+
         let pod = |name, node| {
             let spec =
                 json!({"nodeName": node, "serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}]});
             json!({"metadata": {"name": name}, "spec": spec})
         };
+
         create("serviceaccounts", json!({"metadata": {"name": "a"}})).await;
         let uids = [create("pods", pod("urgent", "")).await, create("pods", pod("victim", "n1")).await];
         let (view, _, changes) = skiff_view::SharedView::new();
@@ -381,7 +384,9 @@ mod tests {
             virtual_ip: None,
             pod_ranges,
         };
-        let (term, liveness) = (api.store().leadership().borrow().term, tokio::sync::watch::channel(Arc::default()).1);
+        let term = api.store().leadership().borrow().term;
+        let liveness = tokio::sync::watch::channel(Arc::default()).1;
+
         (
             LeaderContext {
                 api,
@@ -400,28 +405,35 @@ mod tests {
 
     #[tokio::test]
     async fn decisions_write_expected_objects() {
-        let (leading, [urgent, victim]) = leader().await;
-        let check = async |decision: Decision, outcome: &str, (pod, field): (&str, &str), expect: Value| {
-            let what = format!("{decision:?}");
-            let became = format!("{:?}", Placement::new(leading.clone(), decision).execute().await);
-            assert!(became.starts_with(outcome), "{what}: {became}");
+        let (context, [urgent, victim]) = leader().await;
+        let check = async |decision: Decision, outcome: &str, (pod, field): (&str, &str), expected: Value| {
+            let case = format!("{decision:?}");
+            let actual = format!("{:?}", Placement::new(context.clone(), decision).execute().await);
+            assert!(actual.starts_with(outcome), "{case}: {actual}");
             let pods = kinds::by_resource("", "v1", "pods").unwrap();
-            let pod = client(&leading).find(&pods, "default", pod).await.unwrap().unwrap();
-            assert_eq!(pod.pointer(field).unwrap_or(&Value::Null), &expect, "{what}");
+            let pod = client(&context).find(&pods, "default", pod).await.unwrap().unwrap();
+            assert_eq!(pod.pointer(field).unwrap_or(&Value::Null), &expected, "{case}");
         };
+
         let pod = || Key::new("default", "urgent");
         let bind = |uid: &str, node: &str| Decision::Bind { pod: pod(), uid: uid.into(), node: node.into() };
         let wait = |uid: &str| Decision::Unschedulable { pod: pod(), uid: uid.into(), message: "full".into() };
+
         let preempt = |name: &str, uid: &str| {
             let victims = vec![(Key::new("default", name), uid.into())];
             Decision::Preempt { pod: pod(), uid: urgent.clone(), node: "n1".into(), victims, message: "full".into() }
         };
-        let (reason, promised) = (("urgent", "/status/conditions/0/message"), ("urgent", "/status/nominatedNodeName"));
-        let (node, grace) = (("urgent", "/spec/nodeName"), ("victim", "/metadata/deletionGracePeriodSeconds"));
+
+        let reason = ("urgent", "/status/conditions/0/message");
+        let nominated = ("urgent", "/status/nominatedNodeName");
+        let node = ("urgent", "/spec/nodeName");
+        let grace = ("victim", "/metadata/deletionGracePeriodSeconds");
+
         check(wait("of a namesake"), "StatusNotWritten", reason, Value::Null).await;
         check(wait(&urgent), "Done", reason, json!("full")).await;
-        check(preempt("gone", "u"), "Done", promised, json!("n1")).await;
-        check(wait(&urgent), "Done", promised, Value::Null).await;
+        check(preempt("gone", "u"), "Done", nominated, json!("n1")).await;
+        check(wait(&urgent), "Done", nominated, Value::Null).await;
+
         // If the victim was replaced, the new pod with the same name must survive.
         check(preempt("victim", "of a namesake"), "", grace, Value::Null).await;
         check(preempt("victim", &victim), "Done", grace, json!(30)).await;

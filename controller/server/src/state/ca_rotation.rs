@@ -124,21 +124,26 @@ mod tests {
 
     #[test]
     fn each_step_follows_the_one_before() {
-        let (old, new) = (Ca::generate().unwrap(), Ca::generate().unwrap());
-        let begun = Rotation {
+        let old = Ca::generate().unwrap();
+        let new = Ca::generate().unwrap();
+        let started = Rotation {
             step: Step::Trust,
             old: old.certificate().into(),
             new: new.certificate().into(),
             new_key: Some(new.pair().key.clone()),
         };
-        assert_eq!(begun.next(Step::Trust), None);
-        assert_eq!(begun.next(Step::Finish), None, "no server presents the new CA yet");
-        let issuing = begun.next(Step::Issue).unwrap();
+
+        assert_eq!(started.next(Step::Trust), None);
+        assert_eq!(started.next(Step::Finish), None, "no server presents the new CA yet");
+
+        let issuing = started.next(Step::Issue).unwrap();
         assert_eq!((issuing.next(Step::Trust), issuing.next(Step::Issue)), (None, None));
-        let over = issuing.next(Step::Finish).unwrap();
-        assert_eq!(over.new_key, None, "the key does not stay in the store");
+
+        let finished = issuing.next(Step::Finish).unwrap();
+        assert_eq!(finished.new_key, None, "the key does not stay in the store");
+
         let leaf = |ca: &Ca| ca.issue(&Subject::Node { name: "n".into() }).unwrap().certificate;
-        for (rotation, trusted, issuer) in [(&begun, 2, &old), (&issuing, 2, &new), (&over, 1, &new)] {
+        for (rotation, trusted, issuer) in [(&started, 2, &old), (&issuing, 2, &new), (&finished, 1, &new)] {
             assert_eq!(split_certificates(&rotation.bundle()).len(), trusted);
             assert_eq!(
                 split_certificates(&rotation.bundle())[0],
@@ -147,6 +152,7 @@ mod tests {
             );
             assert_eq!(rotation.stance(), trust_fingerprint(&rotation.bundle(), &leaf(issuer)));
         }
+
         for step in [Step::Trust, Step::Issue, Step::Finish] {
             assert_eq!(Step::parse(step.as_str()), Some(step));
         }
@@ -154,20 +160,26 @@ mod tests {
 
     #[test]
     fn waits_for_lagging_and_unreachable_members() {
-        let at = |name: &str, at: Option<&str>| (name.to_owned(), at.map(str::to_owned));
-        let check = |servers: &[_], nodes: &[_], maps: &[_], expect: &[&str]| {
+        let member = |name: &str, state: Option<&str>| (name.to_owned(), state.map(str::to_owned));
+        let check = |servers: &[_], nodes: &[_], maps: &[_], expected: &[&str]| {
             let waiting = waiting("here", servers, nodes, "pem", maps);
-            assert_eq!(waiting.len(), expect.len(), "{waiting:?}");
-            assert!(waiting.iter().zip(expect).all(|(w, e)| w.starts_with(e)), "{waiting:?}");
+            assert_eq!(waiting.len(), expected.len(), "{waiting:?}");
+            assert!(waiting.iter().zip(expected).all(|(w, e)| w.starts_with(e)), "{waiting:?}");
         };
-        let here = Some("here");
-        check(&[at("s1", here)], &[at("a1", here)], &[at("default", Some("pem"))], &[]);
-        check(&[at("s1", here), at("s2", None)], &[], &[], &["server s2 "]);
-        check(&[at("s1", Some("there"))], &[at("a1", None), at("a2", here)], &[], &["server s1 ", "node a1 "]);
+
+        let current = Some("here");
+        check(&[member("s1", current)], &[member("a1", current)], &[member("default", Some("pem"))], &[]);
+        check(&[member("s1", current), member("s2", None)], &[], &[], &["server s2 "]);
+        check(
+            &[member("s1", Some("there"))],
+            &[member("a1", None), member("a2", current)],
+            &[],
+            &["server s1 ", "node a1 "],
+        );
         check(
             &[],
             &[],
-            &[at("new", None), at("default", Some("old"))],
+            &[member("new", None), member("default", Some("old"))],
             &["the ConfigMap kube-root-ca.crt in the namespace default"],
         );
     }

@@ -125,7 +125,8 @@ mod tests {
         op(Request::RequestPut(pb::PutRequest { key: key.to_owned().into(), ..Default::default() }))
     }
     fn delete_op(key: &str, end: &str) -> pb::RequestOp {
-        let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+        let key = key.to_owned().into();
+        let range_end = end.to_owned().into();
         op(Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false }))
     }
     fn nested(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
@@ -133,12 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn transactions() {
-        let check = |success: Vec<pb::RequestOp>, expect: &str| {
+    fn rejects_invalid_transactions() {
+        let check = |success: Vec<pb::RequestOp>, expected: &str| {
             let found = txn(&pb::TxnRequest { success, ..Default::default() }, 4);
             let text = found.err().map_or(String::new(), |s| s.message().to_owned());
-            assert!(text.ends_with(expect) && text.is_empty() == expect.is_empty(), "{text:?}, not {expect:?}");
+            assert!(text.ends_with(expected) && text.is_empty() == expected.is_empty(), "{text:?}, not {expected:?}");
         };
+
         check(vec![put_op("a"), put_op("b"), delete_op("c", "d")], "");
         check(vec![put_op("a"), put_op("a")], "duplicate key given in txn request");
         check(vec![put_op("c"), delete_op("c", "d")], "duplicate key given in txn request");

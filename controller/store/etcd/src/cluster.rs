@@ -132,14 +132,16 @@ mod tests {
 
     #[test]
     fn addresses_come_from_urls() {
-        let check = |url: &str, expect: Option<&str>| {
-            assert_eq!(address(&[url.to_owned()]).ok().as_deref(), expect, "{url}");
-        };
-        check("http://10.0.0.1:2380", Some("10.0.0.1:2380"));
-        check("https://db-1:2380/", Some("db-1:2380"));
-        check("10.0.0.1:2380", None);
-        check("http://10.0.0.1", None);
-        check("unix://x:1", None);
+        for (url, expected) in [
+            ("http://10.0.0.1:2380", Some("10.0.0.1:2380")),
+            ("https://db-1:2380/", Some("db-1:2380")),
+            ("10.0.0.1:2380", None),
+            ("http://10.0.0.1", None),
+            ("unix://x:1", None),
+        ] {
+            assert_eq!(address(&[url.to_owned()]).ok().as_deref(), expected, "{url}");
+        }
+
         assert!(address(&[]).is_err());
     }
 }

@@ -169,19 +169,20 @@ mod tests {
     #[test]
     fn omitted_compare_value_defaults_to_zero() {
         use pb::compare::{CompareResult, CompareTarget as Target};
-        let check = |target: Target, expect: CompareTarget| {
+        for (target, expected) in [
+            (Target::Version, CompareTarget::Version(0)),
+            (Target::Create, CompareTarget::CreateRevision(0)),
+            (Target::Mod, CompareTarget::ModRevision(0)),
+            (Target::Lease, CompareTarget::Lease(0)),
+            (Target::Value, CompareTarget::Value("".into())),
+        ] {
             let wire = pb::Compare {
                 result: CompareResult::Less as i32,
                 target: target as i32,
                 key: "k".into(),
                 ..Default::default()
             };
-            assert_eq!(compare(wire), Compare { range: KeyRange::key("k"), op: CompareOp::Less, target: expect });
-        };
-        check(Target::Version, CompareTarget::Version(0));
-        check(Target::Create, CompareTarget::CreateRevision(0));
-        check(Target::Mod, CompareTarget::ModRevision(0));
-        check(Target::Lease, CompareTarget::Lease(0));
-        check(Target::Value, CompareTarget::Value("".into()));
+            assert_eq!(compare(wire), Compare { range: KeyRange::key("k"), op: CompareOp::Less, target: expected });
+        }
     }
 }

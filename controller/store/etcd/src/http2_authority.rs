@@ -281,42 +281,45 @@ mod tests {
     }
 
     /// Builds a header block: POST, http, a literal path, this authority and one more literal.
-    fn fields(coded: bool, authority: &[u8]) -> Vec<u8> {
+    fn fields(is_huffman: bool, authority: &[u8]) -> Vec<u8> {
         let mut fields = vec![0x83, 0x86, 0x44];
         push_string(&mut fields, false, b"/a.B/C");
         fields.push(0x41);
-        push_string(&mut fields, coded, authority);
+        push_string(&mut fields, is_huffman, authority);
         fields.push(0x5f);
         push_string(&mut fields, false, b"application/grpc");
         fields
     }
 
-    async fn check(coded: bool, authority: &[u8], expect: &[u8]) {
+    async fn check(is_huffman: bool, authority: &[u8], expected: &[u8]) {
         let connection = |fields: Vec<u8>| {
             let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
             [preface, frame(4, &[0; 6]), frame(8, &[0; 4]), frame(1, &fields), frame(0, b"body")].concat()
         };
-        let (from, to) = (connection(fields(coded, authority)), connection(fields(coded, expect)));
+
+        let input = connection(fields(is_huffman, authority));
+        let rewritten = connection(fields(is_huffman, expected));
+
         // Feed the input in chunks of various sizes.
         for size in [1, 7, 24, 50, 4096] {
-            let mut pieces = pieces_of(&from, size);
-            let mut seen = Vec::new();
-            AuthorityFixer::new(&mut pieces).read_to_end(&mut seen).await.unwrap();
-            assert_eq!(seen, to, "{authority:x?} in pieces of {size}");
+            let mut chunks = chunks_of(&input, size);
+            let mut output = Vec::new();
+            AuthorityFixer::new(&mut chunks).read_to_end(&mut output).await.unwrap();
+            assert_eq!(output, rewritten, "{authority:x?} in chunks of {size}");
         }
     }
 
     /// A reader that returns bytes in fixed chunks.
-    struct Pieces(Vec<Vec<u8>>);
+    struct Chunks(Vec<Vec<u8>>);
 
-    fn pieces_of(bytes: &[u8], size: usize) -> Pieces {
-        Pieces(bytes.chunks(size).rev().map(<[u8]>::to_vec).collect())
+    fn chunks_of(bytes: &[u8], size: usize) -> Chunks {
+        Chunks(bytes.chunks(size).rev().map(<[u8]>::to_vec).collect())
     }
 
-    impl AsyncRead for Pieces {
+    impl AsyncRead for Chunks {
         fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-            if let Some(piece) = self.0.pop() {
-                buffer.put_slice(&piece);
+            if let Some(chunk) = self.0.pop() {
+                buffer.put_slice(&chunk);
             }
             Poll::Ready(Ok(()))
         }
@@ -327,16 +330,20 @@ mod tests {
         check(false, b"http://127.0.0.1:2379", b"127.0.0.1:2379").await;
         check(false, b"https://db/", b"db").await;
         check(false, b"127.0.0.1:2379", b"127.0.0.1:2379").await;
+
         // From RFC 7541, C.4.1: "www.example.com", Huffman-coded.
         let name = [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
         assert_eq!(decode(&name).unwrap(), b"www.example.com");
-        for (authority, expect) in
+
+        for (authority, expected) in
             [("http://127.0.0.1:2379", "127.0.0.1:2379"), ("https://[fd00::a]:80", "[fd00::a]:80")]
         {
             assert_eq!(decode(&encode(authority.as_bytes())).unwrap(), authority.as_bytes());
-            let (from, to) = (fields(true, &encode(authority.as_bytes())), fields(false, expect.as_bytes()));
-            assert_eq!(without_scheme(&frame(1, &from)).unwrap(), frame(1, &to));
+            let input = fields(true, &encode(authority.as_bytes()));
+            let rewritten = fields(false, expected.as_bytes());
+            assert_eq!(without_scheme(&frame(1, &input)).unwrap(), frame(1, &rewritten));
         }
+
         assert!(without_scheme(&frame(1, &fields(true, &name))).is_none());
     }
 
@@ -352,6 +359,7 @@ mod tests {
                 .unwrap();
             bits.extend((0..len).rev().map(|i| code >> i & 1));
         }
+
         bits.resize(bits.len().next_multiple_of(8), 1);
         bits.chunks(8).map(|byte| byte.iter().fold(0, |sum, bit| sum << 1 | *bit as u8)).collect()
     }

@@ -75,14 +75,17 @@ mod tests {
         let temporary = skiff_test_support::temp_dir("claim");
         let dir = temporary.path().to_owned();
         assert!(DirLock::try_acquire(&dir).unwrap().is_none());
+
         let first = DirLock::acquire(&dir).await.unwrap();
-        let refused = DirLock::acquire(&dir).await.unwrap_err().to_string();
-        assert!(refused.contains("a member is running on the data directory"), "{refused}");
+        let error = DirLock::acquire(&dir).await.unwrap_err().to_string();
+        assert!(error.contains("a member is running on the data directory"), "{error}");
         assert!(DirLock::try_acquire(&dir).is_err());
+
         drop(first);
-        let looking = DirLock::try_acquire(&dir).unwrap();
-        assert!(looking.is_some() && DirLock::try_acquire(&dir).is_err());
-        drop(looking);
+        let second = DirLock::try_acquire(&dir).unwrap();
+        assert!(second.is_some() && DirLock::try_acquire(&dir).is_err());
+
+        drop(second);
         DirLock::acquire(&dir).await.unwrap();
     }
 }

@@ -292,8 +292,10 @@ mod tests {
         let dir = temporary.path().to_owned();
         let disk = RealDisk::new(dir.clone()).unwrap();
         let error = disk.write_at("log-1", 0, b"x").unwrap_err();
+
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains(&dir.join("log-1").display().to_string()), "{error}");
+
         let full = error_context("writing", Path::new("/data/log-1"))(io::Error::from_raw_os_error(libc::ENOSPC));
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         assert_eq!(full.to_string(), "writing /data/log-1: No space left on device (os error 28)");

@@ -441,11 +441,12 @@ mod tests {
     fn entries_round_trip_and_new_suffix_replaces_old() {
         let disk = MemoryDisk::default();
         let (mut log, _) = Log::open(Arc::new(disk.clone())).unwrap();
-        let hs = HardState { term: 3, vote: 1, commit: 2 };
-        log.append(&[entry(1, 1), entry(2, 1), entry(3, 1)], Some(&hs)).unwrap();
+        let hard_state = HardState { term: 3, vote: 1, commit: 2 };
+        log.append(&[entry(1, 1), entry(2, 1), entry(3, 1)], Some(&hard_state)).unwrap();
         log.append(&[entry(2, 2)], None).unwrap();
+
         assert_eq!(indexes(&disk), [(1, 1), (2, 2)]);
-        assert_eq!(Log::open(Arc::new(disk)).unwrap().1.hard_state, hs);
+        assert_eq!(Log::open(Arc::new(disk)).unwrap().1.hard_state, hard_state);
     }
 
     #[test]
@@ -455,20 +456,24 @@ mod tests {
         log.append(&[entry(1, 1)], None).unwrap();
         let first = log.segments[0].bytes;
         log.append(&[entry(2, 1), entry(3, 1)], None).unwrap();
-        let (name, end) = (log.segments[0].name.clone(), log.segments[0].bytes);
-        let whole = disk.read(&name).unwrap();
+        let name = log.segments[0].name.clone();
+        let end = log.segments[0].bytes;
+        let intact = disk.read(&name).unwrap();
+
         // Any page of the last batch may be missing.
         for (from, to) in [(end - 5, end), (first, first + 20), (first + 60, first + 70)] {
-            let mut torn = whole.clone();
+            let mut torn = intact.clone();
             torn[from..to].fill(0);
             disk.create_zeroed(&name, 0).unwrap();
             disk.append(&name, &torn).unwrap();
             assert_eq!(indexes(&disk), [(1, 1)], "{from}..{to}");
         }
-        let mut damaged = whole;
+
+        let mut damaged = intact;
         damaged[30] ^= 1;
         disk.create_zeroed(&name, 0).unwrap();
         disk.append(&name, &damaged).unwrap();
+
         assert!(matches!(Log::open(Arc::new(disk)), Err(LogError::Damaged { .. })));
     }
 

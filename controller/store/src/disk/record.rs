@@ -100,10 +100,13 @@ mod tests {
     }
 
     fn count(data: &[u8]) -> (usize, usize) {
-        let (mut at, mut count) = (0, 0);
+        let mut at = 0;
+        let mut count = 0;
+
         while let ReadResult::Record(_, after) = next(data, at) {
             (at, count) = (after, count + 1);
         }
+
         (count, at)
     }
 
@@ -111,6 +114,7 @@ mod tests {
     fn detects_torn_tail_at_any_byte() {
         let data = file(&[b"one", b"twotwo", b"three"]);
         let second_ends = count(&data[..data.len() - 1]).1;
+
         for cut in second_ends + 1..data.len() {
             let torn = &data[..cut];
             assert_eq!(count(torn), (2, second_ends), "cut at {cut}");
@@ -122,6 +126,7 @@ mod tests {
     fn a_flipped_bit_in_the_middle_is_not_a_torn_tail() {
         let clean = file(&[b"one", b"twotwo", b"three"]);
         let first_ends = HEADER + 3;
+
         for at in first_ends..first_ends + HEADER + 6 {
             let mut data = clean.clone();
             data[at] ^= 0x10;
@@ -134,8 +139,10 @@ mod tests {
     #[test]
     fn flipped_bit_before_last_record_is_corruption() {
         let mut clean = file(&[b"one", b"twotwo", b"three"]);
-        let (first_ends, last) = (HEADER + 3, 2 * HEADER + 9);
+        let first_ends = HEADER + 3;
+        let last = 2 * HEADER + 9;
         clean.resize(5000, 0);
+
         for bit in first_ends * 8..last * 8 {
             let mut data = clean.clone();
             data[bit / 8] ^= 1 << (bit % 8);

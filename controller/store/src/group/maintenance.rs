@@ -342,9 +342,10 @@ mod tests {
     #[test]
     fn history_is_dropped_by_count_bytes_and_age() {
         let limits = Limits { history_revisions: 100, history_bytes: 1000, history_age: None, quota_bytes: 0 };
-        let check = |revision, compacted, bytes, aged, expect| {
-            assert_eq!(compaction_due(limits, revision, compacted, bytes, aged), expect);
+        let check = |revision, compacted, bytes, aged, expected| {
+            assert_eq!(compaction_due(limits, revision, compacted, bytes, aged), expected);
         };
+
         check(200, 0, 0, None, None);
         check(201, 0, 0, None, Some(101));
         check(150, 0, 1001, None, Some(140));
@@ -357,21 +358,23 @@ mod tests {
         let member = |id, matched, votes| Progress { id, matched, votes };
         let group = [member(1, 5000, true), member(2, 4900, true), member(3, 5000, true), member(4, 5000, false)];
         let mut candidates = TransferCandidates::default();
-        let mut check = |committed, now_s: u64, expect: Option<MemberId>| {
-            assert_eq!(candidates.next(&group, 1, committed, now_s * 1000), expect, "{committed} {now_s}");
-        };
-        check(5000, 0, Some(3));
-        // The other voter lags too much until it has caught up.
-        check(5950, 1, None);
-        check(5000, 2, Some(2));
-        check(5000, 3, None);
-        // The rounds repeat with growing backoff.
-        check(5000, 30, None);
-        check(5000, 31, Some(3));
-        check(5000, 32, Some(2));
-        check(5000, 33, None);
-        check(5000, 92, None);
-        check(5000, 93, Some(3));
+
+        for (committed, now_s, expected) in [
+            (5000, 0, Some(3)),
+            // The other voter lags too much until it has caught up.
+            (5950, 1, None),
+            (5000, 2, Some(2)),
+            (5000, 3, None),
+            // The rounds repeat with growing backoff.
+            (5000, 30, None),
+            (5000, 31, Some(3)),
+            (5000, 32, Some(2)),
+            (5000, 33, None),
+            (5000, 92, None),
+            (5000, 93, Some(3)),
+        ] {
+            assert_eq!(candidates.next(&group, 1, committed, now_s * 1000), expected, "{committed} {now_s}");
+        }
     }
 
     #[test]

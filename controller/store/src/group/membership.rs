@@ -258,9 +258,9 @@ async fn submit_record(store: &Store, member: Member) -> bool {
 mod tests {
     use super::*;
 
-    async fn known(store: &Store, what: impl Fn(&Member) -> bool) {
+    async fn wait_for_member(store: &Store, predicate: impl Fn(&Member) -> bool) {
         let until = async {
-            while !store.record(store.id()).is_some_and(|m| what(&m)) {
+            while !store.record(store.id()).is_some_and(|record| predicate(&record)) {
                 tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         };
@@ -271,21 +271,22 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn reannounces_key_after_it_was_dropped() {
         let store = Store::in_memory().await;
-        let this = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
-        tokio::spawn(announce(store.clone(), this.clone(), true));
-        known(&store, |m| m.key_hash == "mine").await;
+        let member = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
+        tokio::spawn(announce(store.clone(), member.clone(), true));
+        wait_for_member(&store, |record| record.key_hash == "mine").await;
+
         // Not empty as at first, because two changes between polls would go unnoticed.
-        let dropped = Member { key_hash: "dropped".into(), client_addr: "changed since".into(), ..this };
+        let dropped = Member { key_hash: "dropped".into(), client_addr: "changed since".into(), ..member };
         store.submit(0, CommandKind::Member(dropped)).await.unwrap();
-        known(&store, |m| m.key_hash == "mine" && m.client_addr == "changed since").await;
+        wait_for_member(&store, |record| record.key_hash == "mine" && record.client_addr == "changed since").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn stops_announcing_key_when_nothing_changes() {
         let store = Store::in_memory().await;
-        let this = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
-        tokio::spawn(announce(store.clone(), this, true));
-        known(&store, |m| m.key_hash == "mine").await;
+        let member = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
+        tokio::spawn(announce(store.clone(), member, true));
+        wait_for_member(&store, |record| record.key_hash == "mine").await;
         let first = store.status().applied_index;
 
         let is_quiet = async || {

@@ -362,22 +362,25 @@ mod tests {
     #[test]
     fn the_history_is_read_from_any_revision_on() {
         let mut blocks = Blocks::with_block_bytes(256);
-        let of_two = |i: u64| i / 2;
+        let revision_of = |i: u64| i / 2;
+
         for i in 0..40 {
-            push(&mut blocks, "key", of_two(i));
+            push(&mut blocks, "key", revision_of(i));
         }
+
         for start in 0..=21 {
-            let expect: Vec<_> = (0..40).map(of_two).filter(|revision| *revision >= start).collect();
-            assert_eq!(revisions(&blocks, start), expect, "from {start}");
+            let expected: Vec<_> = (0..40).map(revision_of).filter(|revision| *revision >= start).collect();
+            assert_eq!(revisions(&blocks, start), expected, "from {start}");
         }
     }
 
     #[test]
     fn frees_released_records_and_relocates_the_rest() {
         let mut blocks = Blocks::with_block_bytes(1000);
-        let places: Vec<_> = (1..=100).map(|i| push(&mut blocks, &format!("k{i:03}"), i)).collect();
+        let locations: Vec<_> = (1..=100).map(|i| push(&mut blocks, &format!("k{i:03}"), i)).collect();
         let full = blocks.history.len();
-        for (i, at) in places.iter().enumerate() {
+
+        for (i, at) in locations.iter().enumerate() {
             let (oldest, record) = blocks.oldest().unwrap();
             assert_eq!((oldest, record.mod_revision), (*at, i as u64 + 1));
             blocks.pass();
@@ -385,16 +388,21 @@ mod tests {
                 blocks.release(*at);
             }
         }
+
         assert!(blocks.oldest().is_none() && revisions(&blocks, 0).len() < 20);
         assert_eq!(blocks.sparse.len(), full - 1, "all but the one that is still open");
-        let mut kept = Vec::new();
+
+        let mut relocated = Vec::new();
         while !blocks.is_clean() {
-            for at in blocks.to_clean().into_iter().filter(|at| places.iter().position(|p| p == at).unwrap() % 4 == 0) {
-                kept.push(blocks.relocate(at));
+            for at in
+                blocks.to_clean().into_iter().filter(|at| locations.iter().position(|p| p == at).unwrap() % 4 == 0)
+            {
+                relocated.push(blocks.relocate(at));
             }
             blocks.cleaned();
         }
-        assert!(kept.iter().enumerate().all(|(i, at)| blocks.key(*at) == format!("k{:03}", 4 * i + 1).as_bytes()));
+
+        assert!(relocated.iter().enumerate().all(|(i, at)| blocks.key(*at) == format!("k{:03}", 4 * i + 1).as_bytes()));
     }
 
     #[test]
@@ -404,6 +412,7 @@ mod tests {
         let large = Record { value: &[1; 5000], ..Record::tombstone(b"b", 2) };
         let large = Record { version: 1, create_revision: 2, ..large };
         let at = blocks.push(&large);
+
         push(&mut blocks, "c", 3);
         assert_eq!(revisions(&blocks, 0), [1, 2, 3]);
         assert_eq!((blocks.get(at), at.offset), (large, 0));

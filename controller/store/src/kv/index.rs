@@ -291,7 +291,8 @@ mod tests {
 
     impl Checked {
         fn new() -> Self {
-            let (index, blocks) = (Index::with_leaf_keys(8), Blocks::with_block_bytes(300));
+            let index = Index::with_leaf_keys(8);
+            let blocks = Blocks::with_block_bytes(300);
             Checked { index, blocks, model: BTreeMap::new(), revision: 1 }
         }
 
@@ -299,20 +300,22 @@ mod tests {
             self.revision += 1;
             let revision = self.revision;
             let record = Record { version: 1, create_revision: revision, ..Record::tombstone(key, revision) };
-            let known = self.model.entry(key.to_vec()).or_default();
+            let recorded = self.model.entry(key.to_vec()).or_default();
             let mut written = RecordRef::default();
+
             self.index.push(&mut self.blocks, key, |blocks, before| {
-                assert_eq!(before, known);
+                assert_eq!(before, recorded);
                 written = blocks.push(&record);
                 written
             });
-            known.push(written);
+            recorded.push(written);
         }
 
         fn drop_oldest(&mut self, key: &[u8], count: usize) {
-            let gone = self.index.drop_oldest(&self.blocks, key, |_| count);
+            let dropped = self.index.drop_oldest(&self.blocks, key, |_| count);
             let versions = self.model.entry(key.to_vec()).or_default();
-            assert_eq!(gone, versions.drain(..count.min(versions.len())).collect::<Vec<_>>());
+            assert_eq!(dropped, versions.drain(..count.min(versions.len())).collect::<Vec<_>>());
+
             if versions.is_empty() {
                 self.model.remove(key);
             }
@@ -327,22 +330,26 @@ mod tests {
                 *at = blocks.settle(&Record::of(&record));
                 *at
             });
+
             assert_ne!(*at, from);
+
             // The old location is no longer referenced.
             self.index.relocate(&mut self.blocks, from, |_| panic!("moved twice"));
         }
 
         fn check(&self, start: &[u8], end: Option<&[u8]>) {
             let end_key = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.to_vec()));
-            let expect: Vec<_> = match end {
+            let expected: Vec<_> = match end {
                 Some(end) if end <= start => Vec::new(),
                 _ => self.model.range((Bound::Included(start.to_vec()), end_key)).map(|(_, v)| v.clone()).collect(),
             };
             let found: Vec<_> = self.index.range(&self.blocks, start, end).map(<[RecordRef]>::to_vec).collect();
-            assert_eq!(found, expect, "{start:?} to {end:?}");
+
+            assert_eq!(found, expected, "{start:?} to {end:?}");
             assert_eq!(self.index.len(), self.model.len());
-            let alone = self.model.get(start).map_or(&[][..], |v| v);
-            assert_eq!(self.index.get(&self.blocks, start), alone);
+
+            let versions = self.model.get(start).map_or(&[][..], |v| v);
+            assert_eq!(self.index.get(&self.blocks, start), versions);
         }
     }
 
@@ -351,6 +358,7 @@ mod tests {
         let mut checked = Checked::new();
         let key = |n: u64| format!("k{:03}", n % 300).into_bytes();
         let mut random = skiff_test_support::Random::new(1);
+
         for phase in 0..4 {
             for _ in 0..1500 {
                 // The index alternately grows and shrinks.
@@ -359,31 +367,38 @@ mod tests {
                     7 => checked.relocate(&key(random.below(1000)), random.below(3) as usize),
                     _ => checked.drop_oldest(&key(random.below(1000)), random.below(4) as usize),
                 }
-                let (start, end) = (key(random.below(1000)), key(random.below(1000)));
+                let start = key(random.below(1000));
+                let end = key(random.below(1000));
                 checked.check(&start, Some(&end).filter(|_| random.below(5) > 0).map(|end| &end[..]));
             }
+
             checked.check(b"", None);
         }
+
         while let Some(key) = checked.model.keys().next().cloned() {
             checked.drop_oldest(&key, 99);
             checked.check(&key, None);
         }
+
         assert_eq!(checked.index.leaves.len(), 1, "only the first leaf stays when it is empty");
     }
 
     #[test]
     fn keys_in_order_fill_their_leaves() {
-        let (mut one, mut other) = (Checked::new(), Checked::new());
+        let mut pushed = Checked::new();
+        let mut appended = Checked::new();
+
         for n in 0..80 {
             let key = format!("k{n:03}").into_bytes();
-            one.push(&key);
-            other.revision += 1;
-            let at = other.blocks.push(&Record::tombstone(&key, other.revision));
-            other.index.append(&key, &[at]);
-            other.model.insert(key, vec![at]);
+            pushed.push(&key);
+            appended.revision += 1;
+            let at = appended.blocks.push(&Record::tombstone(&key, appended.revision));
+            appended.index.append(&key, &[at]);
+            appended.model.insert(key, vec![at]);
         }
-        one.check(b"k01", Some(b"k07"));
-        other.check(b"k01", Some(b"k07"));
-        assert_eq!((one.index.leaves.len(), other.index.leaves.len()), (10, 10));
+
+        pushed.check(b"k01", Some(b"k07"));
+        appended.check(b"k01", Some(b"k07"));
+        assert_eq!((pushed.index.leaves.len(), appended.index.leaves.len()), (10, 10));
     }
 }

@@ -134,18 +134,21 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        let check = |record: Record, numbers: usize| {
+        let check = |record: Record, header_bytes: usize| {
             let mut data = Vec::new();
             record.encode(&mut data);
-            assert_eq!(data.len(), record.size() + numbers, "{record:?}");
+            assert_eq!(data.len(), record.size() + header_bytes, "{record:?}");
+
             let length = data.len();
             data.extend_from_slice(b"what follows");
             assert_eq!(Record::decode(&data), (record, length));
             assert_eq!(split_key(&data).0, record.key);
             assert_eq!(Record::of(&record.to_pair()), record);
+
             let memory = Bytes::from(data);
             assert_eq!(Record::of(&Record::decode(&memory).0.slice_of(&memory)), record);
         };
+
         let record = Record { key: b"k", value: b"v", create_revision: 7, mod_revision: 7, version: 1, lease: 0 };
         check(record, 6);
         check(Record { value: &[7; 256], mod_revision: 1_000_000, create_revision: 1_000_000, ..record }, 9);

@@ -448,10 +448,10 @@ mod tests {
         }
 
         fn put(&mut self, key: &'static str) -> Revision {
-            let (done, events) = self.kv.txn(&Txn::of(Op::put(key, "v"))).unwrap();
-            self.hub.publish(done.revision, &events);
-            self.applied.send_replace((0, done.revision));
-            done.revision
+            let (response, events) = self.kv.txn(&Txn::of(Op::put(key, "v"))).unwrap();
+            self.hub.publish(response.revision, &events);
+            self.applied.send_replace((0, response.revision));
+            response.revision
         }
 
         fn feed(&self) -> Feed {
@@ -465,36 +465,42 @@ mod tests {
 
     #[test]
     fn range_catches_up_in_chunks_then_joins_feed() {
-        let mut w = Fixture::new();
-        let mut feed = w.feed();
-        let all: Vec<_> = (0..5).map(|_| w.put("k")).collect();
+        let mut fixture = Fixture::new();
+        let mut feed = fixture.feed();
+        let written: Vec<_> = (0..5).map(|_| fixture.put("k")).collect();
         let range = KeyRange::key("k");
-        let first = feed.catch_up(&w.kv, &range, 1, 3).unwrap();
-        assert_eq!((revisions(&first.events), first.next, first.joined), (all[..3].to_vec(), all[3], None));
-        let sixth = w.put("k");
-        let rest = feed.catch_up(&w.kv, &range, first.next, 100).unwrap();
-        assert_eq!(revisions(&rest.events), [all[3], all[4], sixth]);
+        let first = feed.catch_up(&fixture.kv, &range, 1, 3).unwrap();
+
+        assert_eq!((revisions(&first.events), first.next, first.joined), (written[..3].to_vec(), written[3], None));
+        let sixth = fixture.put("k");
+        let rest = feed.catch_up(&fixture.kv, &range, first.next, 100).unwrap();
+        assert_eq!(revisions(&rest.events), [written[3], written[4], sixth]);
+
         let token = rest.joined.unwrap();
         assert!(feed.try_next().is_none());
-        let seventh = w.put("k");
+
+        let seventh = fixture.put("k");
         let batch = feed.try_next().unwrap();
         assert_eq!((batch[0].0, revisions(&batch[0].1.events)), (token, vec![seventh]));
+
         feed.leave(&range);
-        w.put("k");
+        fixture.put("k");
         assert!(feed.try_next().is_none());
-        assert_eq!(w.hub.watches(), 0);
+        assert_eq!(fixture.hub.watches(), 0);
     }
 
     #[test]
     fn feeds_of_one_range_share_what_is_published() {
-        let mut w = Fixture::new();
-        let mut feeds = [w.feed(), w.feed()];
+        let mut fixture = Fixture::new();
+        let mut feeds = [fixture.feed(), fixture.feed()];
+
         for feed in &feeds {
             for range in [KeyRange::key("k"), KeyRange::prefix("k"), KeyRange::key("other")] {
-                feed.catch_up(&w.kv, &range, w.kv.revision() + 1, 10).unwrap();
+                feed.catch_up(&fixture.kv, &range, fixture.kv.revision() + 1, 10).unwrap();
             }
         }
-        w.put("k");
+
+        fixture.put("k");
         let [a, b] = feeds.each_mut().map(|feed| feed.try_next().unwrap());
         assert_eq!((a.len(), b.len()), (2, 2), "one batch with both ranges of the key");
         assert!(a.iter().zip(&b).all(|(a, b)| Arc::ptr_eq(&a.1, &b.1)));
@@ -502,22 +508,26 @@ mod tests {
 
     #[tokio::test]
     async fn lagging_feed_reports_last_delivered_revision() {
-        let mut w = Fixture::new();
-        let mut feed = w.feed();
+        let mut fixture = Fixture::new();
+        let mut feed = fixture.feed();
         let range = KeyRange::key("k");
-        feed.catch_up(&w.kv, &range, w.kv.revision() + 1, 10).unwrap();
-        let all: Vec<_> = (0..QUEUE_MAX + 3).map(|_| w.put("k")).collect();
+        feed.catch_up(&fixture.kv, &range, fixture.kv.revision() + 1, 10).unwrap();
+        let written: Vec<_> = (0..QUEUE_MAX + 3).map(|_| fixture.put("k")).collect();
+
         assert_eq!(feed.published(), None);
-        for revision in &all[..QUEUE_MAX] {
+        for revision in &written[..QUEUE_MAX] {
             assert_eq!(feed.next().await.unwrap()[0].1.revision, *revision);
         }
-        let delivered = all[QUEUE_MAX - 1];
+
+        let delivered = written[QUEUE_MAX - 1];
         assert!(matches!(feed.next().await, Err(WatchError::Lagged { delivered: d }) if d == delivered));
-        assert!(matches!(feed.catch_up(&w.kv, &range, delivered + 1, 10), Err(WatchError::Lagged { .. })));
-        let again = w.feed().catch_up(&w.kv, &range, delivered + 1, 10).unwrap();
-        assert_eq!(revisions(&again.events), all[QUEUE_MAX..]);
-        let mut last = w.feed();
-        w.hub.close();
+        assert!(matches!(feed.catch_up(&fixture.kv, &range, delivered + 1, 10), Err(WatchError::Lagged { .. })));
+
+        let resumed = fixture.feed().catch_up(&fixture.kv, &range, delivered + 1, 10).unwrap();
+        assert_eq!(revisions(&resumed.events), written[QUEUE_MAX..]);
+
+        let mut last = fixture.feed();
+        fixture.hub.close();
         assert!(matches!(last.next().await, Err(WatchError::Stopped)));
     }
 }

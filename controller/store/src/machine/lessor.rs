@@ -109,15 +109,17 @@ mod tests {
         let mut lessor = Lessor::default();
         lessor.on_event(LeaseEvent::Granted(lease(1, 5)), 0);
         assert_eq!(lessor.due(u64::MAX, 9), [0; 0], "only the leader expires leases");
+
         lessor.lead(3, [lease(1, 5), lease(2, 10)].into_iter(), 1_000);
         lessor.on_event(LeaseEvent::Granted(lease(3, 1)), 2_000);
         assert_eq!(lessor.due(2_999, 9), [0; 0]);
         assert_eq!(lessor.due(3_000, 9), [3]);
-        assert!(lessor.renew(3, 3_000).is_none(), "too late: its end is being proposed");
+        assert!(lessor.renew(3, 3_000).is_none(), "too late: its revocation is being proposed");
         assert_eq!(lessor.renew(1, 5_999), Some(LeaseTime { left_ms: 5_000, granted_s: 5 }));
         assert_eq!(lessor.due(10_998, 9), [3]);
         assert_eq!(lessor.due(11_000, 9), [3, 1, 2]);
         assert_eq!(lessor.due(11_000, 2), [3, 1]);
+
         lessor.on_event(LeaseEvent::Revoked(3), 11_000);
         assert_eq!(lessor.time_to_live(3, 11_000), None);
         assert_eq!(lessor.time_to_live(2, 4_000), Some(LeaseTime { left_ms: 7_000, granted_s: 10 }));
@@ -130,6 +132,7 @@ mod tests {
         lessor.lead(3, [lease(1, 5)].into_iter(), 0);
         lessor.stop();
         lessor.lead(4, [lease(1, 5)].into_iter(), 4_000);
+
         assert_eq!(lessor.due(8_999, 9), [0; 0]);
         assert_eq!(lessor.due(9_000, 9), [1]);
     }

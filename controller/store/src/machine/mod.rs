@@ -240,64 +240,74 @@ mod tests {
 
     #[test]
     fn duplicate_command_is_applied_once() {
-        let mut m = Machine::new();
-        assert!(m.apply(1, 1, &put(1, 0)).is_some());
-        assert!(m.apply(2, 1, &put(3, 0)).is_some());
-        assert!(m.apply(3, 1, &put(1, 0)).is_none());
-        assert!(m.apply(4, 1, &put(3, 0)).is_none());
-        assert!(m.apply(5, 1, &put(2, 0)).is_some());
-        assert!(m.apply(5, 1, &put(4, 0)).is_some());
-        assert!(m.apply(6, 1, &put(4, 0)).is_none());
-        assert_eq!(m.kv.revision(), 5);
+        let mut machine = Machine::new();
+        assert!(machine.apply(1, 1, &put(1, 0)).is_some());
+        assert!(machine.apply(2, 1, &put(3, 0)).is_some());
+        assert!(machine.apply(3, 1, &put(1, 0)).is_none());
+        assert!(machine.apply(4, 1, &put(3, 0)).is_none());
+        assert!(machine.apply(5, 1, &put(2, 0)).is_some());
+        assert!(machine.apply(5, 1, &put(4, 0)).is_some());
+        assert!(machine.apply(6, 1, &put(4, 0)).is_none());
+        assert_eq!(machine.kv.revision(), 5);
     }
 
     #[test]
     fn rejects_command_fenced_to_older_term() {
-        let mut m = Machine::new();
-        let outcome = m.apply(1, 5, &put(1, 4)).unwrap();
+        let mut machine = Machine::new();
+        let outcome = machine.apply(1, 5, &put(1, 4)).unwrap();
         assert!(matches!(outcome.result, Err(Error::Fenced { fence: 4, term: 5 })));
-        assert!(m.apply(2, 5, &put(2, 5)).unwrap().result.is_ok());
+        assert!(machine.apply(2, 5, &put(2, 5)).unwrap().result.is_ok());
     }
 
     #[test]
     fn removed_member_cannot_rejoin_with_its_key() {
-        let mut m = Machine::new();
+        let mut machine = Machine::new();
         let mut sequence = 0;
-        let mut announce = |m: &mut Machine, id, key: &str| {
+        let mut announce = |machine: &mut Machine, id, key: &str| {
             sequence += 1;
             let kind = CommandKind::Member(Member { id, key_hash: key.into(), ..Default::default() });
-            m.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
+            machine.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
         };
-        announce(&mut m, 1, "a").unwrap();
-        m.removed_keys.push("gone".into());
-        let mut m = Machine::restore(m.header(5), Vec::new());
-        assert_eq!((m.members[&1].key_hash.as_str(), &m.removed_keys[..]), ("a", &["gone".to_owned()][..]));
-        assert!(matches!(announce(&mut m, 2, "gone"), Err(Error::Member { id: 2, code: MemberCode::NotFound, .. })));
-        assert!(!m.members.contains_key(&2));
-        announce(&mut m, 2, "other").unwrap();
+
+        announce(&mut machine, 1, "a").unwrap();
+        machine.removed_keys.push("gone".into());
+        let mut machine = Machine::restore(machine.header(5), Vec::new());
+
+        assert_eq!((machine.members[&1].key_hash.as_str(), &machine.removed_keys[..]), ("a", &["gone".to_owned()][..]));
+        assert!(matches!(
+            announce(&mut machine, 2, "gone"),
+            Err(Error::Member { id: 2, code: MemberCode::NotFound, .. })
+        ));
+        assert!(!machine.members.contains_key(&2));
+
+        announce(&mut machine, 2, "other").unwrap();
+
         // Without key-based identity, no member is excluded.
-        announce(&mut m, 3, "").unwrap();
+        announce(&mut machine, 3, "").unwrap();
     }
 
     #[test]
     fn a_full_store_takes_deletes_and_compaction_only() {
-        let mut m = Machine::new();
+        let mut machine = Machine::new();
         let mut sequence = 0;
-        let mut run = |m: &mut Machine, kind: CommandKind| {
+        let mut run = |machine: &mut Machine, kind: CommandKind| {
             sequence += 1;
-            m.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
+            machine.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
         };
+
         let alarm = Alarm { member: 1, kind: AlarmKind::NoSpace };
-        run(&mut m, CommandKind::Txn(Txn::of(Op::put("a", "1")))).unwrap();
-        run(&mut m, CommandKind::Alarm { alarm, raise: true }).unwrap();
-        assert!(matches!(run(&mut m, CommandKind::Txn(Txn::of(Op::put("b", "1")))), Err(Error::NoSpace)));
-        assert!(matches!(run(&mut m, CommandKind::LeaseGrant(Lease { id: 1, ttl_s: 9 })), Err(Error::NoSpace)));
-        run(&mut m, CommandKind::Txn(Txn::of(Op::delete("a")))).unwrap();
-        let revision = m.kv.revision();
-        run(&mut m, CommandKind::Compact(revision)).unwrap();
-        let mut m = Machine::restore(m.header(5), Vec::new());
-        assert!(m.is_full(), "a snapshot carries the alarm");
-        run(&mut m, CommandKind::Alarm { alarm, raise: false }).unwrap();
-        run(&mut m, CommandKind::Txn(Txn::of(Op::put("b", "1")))).unwrap();
+        run(&mut machine, CommandKind::Txn(Txn::of(Op::put("a", "1")))).unwrap();
+        run(&mut machine, CommandKind::Alarm { alarm, raise: true }).unwrap();
+
+        assert!(matches!(run(&mut machine, CommandKind::Txn(Txn::of(Op::put("b", "1")))), Err(Error::NoSpace)));
+        assert!(matches!(run(&mut machine, CommandKind::LeaseGrant(Lease { id: 1, ttl_s: 9 })), Err(Error::NoSpace)));
+        run(&mut machine, CommandKind::Txn(Txn::of(Op::delete("a")))).unwrap();
+        let revision = machine.kv.revision();
+        run(&mut machine, CommandKind::Compact(revision)).unwrap();
+        let mut machine = Machine::restore(machine.header(5), Vec::new());
+
+        assert!(machine.is_full(), "a snapshot carries the alarm");
+        run(&mut machine, CommandKind::Alarm { alarm, raise: false }).unwrap();
+        run(&mut machine, CommandKind::Txn(Txn::of(Op::put("b", "1")))).unwrap();
     }
 }

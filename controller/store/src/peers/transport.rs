@@ -538,16 +538,13 @@ mod tests {
 
     #[test]
     fn splits_backlog_below_grpc_limit() {
-        let check = |count: usize, bytes: usize, expect: usize| {
+        for (count, bytes, expected) in [(256, 100, 256), (256, 1 << 20, 4), (2, 10 << 20, 1)] {
             let mut waiting = std::iter::repeat_n(bytes::Bytes::from(vec![0; bytes]), count);
             assert_eq!(
                 (take_batch(&mut waiting).len(), waiting.len()),
-                (expect, count - expect),
+                (expected, count - expected),
                 "{count} of {bytes} bytes"
             );
-        };
-        check(256, 100, 256);
-        check(256, 1 << 20, 4);
-        check(2, 10 << 20, 1);
+        }
     }
 }

@@ -21,13 +21,16 @@ mod tests {
 
     #[test]
     fn staggers_timeouts_by_member_id() {
-        let check =
-            |id, leader, jitter, expect| assert_eq!(ticks(20, id, leader, &[3, 5, 9], jitter), expect, "{id} {leader}");
+        let check = |id, leader, jitter, expected| {
+            assert_eq!(ticks(20, id, leader, &[3, 5, 9], jitter), expected, "{id} {leader}")
+        };
+
         check(3, 5, 0, 20);
         check(9, 5, 0, 22);
         check(9, 5, 1, 23);
         check(9, 0, 7, 25);
         check(4, 3, 0, 20);
+
         let many: Vec<_> = (1..40).collect();
         assert_eq!(ticks(20, 40, 1, &many, 0), 39);
     }

@@ -172,35 +172,40 @@ mod tests {
     fn resends_commands_until_applied_or_expired() {
         let mut pending = PendingProposals::default();
         let (first, mut first_reply) = oneshot::channel();
-        let (second, mut second_answer) = oneshot::channel();
+        let (second, mut second_reply) = oneshot::channel();
         pending.add(proposal(1, 0), first, 0, 1000, true);
         pending.add(proposal(2, 0), second, 0, 1000, false);
+
         assert_eq!(sequences(&mut pending, 1, 10), [2]);
         assert_eq!(sequences(&mut pending, 1, 10), [0; 0]);
         pending.check_timeouts(400, 300);
         assert_eq!(sequences(&mut pending, 1, 400), [1, 2]);
+
         pending.send_all_again();
         pending.send_again(2);
         assert_eq!(sequences(&mut pending, 2, 500), [1, 2]);
+
         let result = Ok(TxnResponse::default());
         let outcome = Outcome { origin: 1, sequence: 1, result, events: Vec::new(), lease: None };
         pending.reply([outcome].into_iter());
         assert!(first_reply.try_recv().unwrap().is_ok());
+
         pending.check_timeouts(1000, 300);
-        assert!(matches!(second_answer.try_recv().unwrap(), Err(Error::Unknown(_))));
+        assert!(matches!(second_reply.try_recv().unwrap(), Err(Error::Unknown(_))));
         assert!(pending.is_empty());
     }
 
     #[test]
     fn unsent_and_fenced_commands_fail_definitively() {
         let mut pending = PendingProposals::default();
-        let (never, mut never_reply) = oneshot::channel();
-        pending.add(proposal(1, 0), never, 0, 100, false);
+        let (unsent, mut unsent_reply) = oneshot::channel();
+        pending.add(proposal(1, 0), unsent, 0, 100, false);
         pending.check_timeouts(100, 300);
-        assert!(matches!(never_reply.try_recv().unwrap(), Err(Error::NoLeader)));
-        let (fenced, mut fenced_answer) = oneshot::channel();
+
+        assert!(matches!(unsent_reply.try_recv().unwrap(), Err(Error::NoLeader)));
+        let (fenced, mut fenced_reply) = oneshot::channel();
         pending.add(proposal(2, 3), fenced, 0, 100, false);
         assert_eq!(sequences(&mut pending, 4, 0), [0; 0]);
-        assert!(matches!(fenced_answer.try_recv().unwrap(), Err(Error::Fenced { fence: 3, term: 4 })));
+        assert!(matches!(fenced_reply.try_recv().unwrap(), Err(Error::Fenced { fence: 3, term: 4 })));
     }
 }

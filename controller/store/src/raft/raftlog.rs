@@ -234,23 +234,26 @@ mod tests {
 
     #[test]
     fn detects_member_that_has_run_before() {
-        let check = |(index, term): (u64, u64), (now, vote): (u64, u64), entries: &[u64], expect: bool| {
+        let check = |(index, term): (u64, u64), (current_term, vote): (u64, u64), entries: &[u64], expected: bool| {
             let snapshot = SnapshotMetadata { index, term, ..Default::default() };
             let entries =
-                entries.iter().map(|index| Entry { index: *index, term: now, ..Default::default() }).collect();
-            let hard_state = HardState { term: now, vote, commit: index };
+                entries.iter().map(|index| Entry { index: *index, term: current_term, ..Default::default() }).collect();
+            let hard_state = HardState { term: current_term, vote, commit: index };
+
             assert_eq!(
                 RaftLog::new(snapshot, hard_state, entries).has_run_before(),
-                expect,
-                "{index} {term} {now} {vote}"
+                expected,
+                "{index} {term} {current_term} {vote}"
             );
         };
+
         // Just bootstrapped or joined.
         check((1, 1), (1, 0), &[], false);
         check((0, 0), (0, 0), &[], false);
         check((1, 1), (2, 0), &[], true);
         check((1, 1), (1, 5), &[], true);
         check((1, 1), (2, 0), &[2], true);
+
         // All of its log is in the snapshot.
         check((54, 4), (4, 0), &[], true);
     }

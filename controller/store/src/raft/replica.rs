@@ -713,6 +713,7 @@ mod tests {
         let mut replica =
             Replica::new(1, log, Timing { heartbeat_ticks: 4, election_ticks: 20 }, Sizes::default()).unwrap();
         let mut applied = 0;
+
         while replica.has_output() {
             let output = replica.drain();
             if let Some(persist) = output.persist {
@@ -723,6 +724,7 @@ mod tests {
                 replica.take(Input::Applied(applied));
             }
         }
+
         assert!(replica.is_leader() && applied > 1);
         replica.take(Input::Applied(applied - 1));
         assert_eq!(replica.node.raft.raft_log.applied, applied);
@@ -731,14 +733,14 @@ mod tests {
     /// Performs all writes, messages and applies immediately. `written` receives each replica's last hard state.
     fn settle(replicas: &mut [Replica], written: &mut [HardState]) {
         while replicas.iter().any(Replica::has_output) {
-            for at in 0..replicas.len() {
-                let output = replicas[at].drain();
+            for position in 0..replicas.len() {
+                let output = replicas[position].drain();
                 if let Some(persist) = output.persist {
-                    written[at] = persist.hard_state.unwrap_or(written[at].clone());
-                    replicas[at].take(Input::Persisted(persist.number));
+                    written[position] = persist.hard_state.unwrap_or(written[position].clone());
+                    replicas[position].take(Input::Persisted(persist.number));
                 }
                 if let Some(last) = output.committed.last() {
-                    replicas[at].take(Input::Applied(last.index));
+                    replicas[position].take(Input::Applied(last.index));
                 }
                 for message in output.send {
                     replicas[message.to as usize - 1].take(Input::Message(Box::new(message)));
@@ -755,10 +757,12 @@ mod tests {
             let log = RaftLog::new(metadata, HardState::default(), Vec::new());
             Replica::new(id, log, Timing { heartbeat_ticks: 4, election_ticks: 20 }, Sizes::default()).unwrap()
         };
+
         let mut replicas = [replica(1), replica(2)];
         let mut written = [HardState::default(), HardState::default()];
         replicas[0].take(Input::Campaign);
         settle(&mut replicas, &mut written);
+
         assert!(replicas[0].is_leader());
         replicas[0].take(Input::Change(conf_change(&[(2, ConfChangeType::RemoveNode)])));
         settle(&mut replicas, &mut written);

@@ -229,6 +229,7 @@ mod tests {
             let txn = Txn { success: vec![Op::put(format!("k{i}"), "v")], ..Default::default() };
             machine.kv.txn(&txn).unwrap();
         }
+
         machine.index = 77;
         let revision = machine.kv.revision();
         let hash = |kv: &Kv| {
@@ -236,14 +237,18 @@ mod tests {
             kv.chunk_after(None, usize::MAX, kv.revision()).0.iter().for_each(|p| hasher.feed(p));
             hasher.finish()
         };
+
         let before = hash(&machine.kv);
-        let (disk, machine) = (MemoryDisk::default(), RwLock::new(machine));
+        let disk = MemoryDisk::default();
+        let machine = RwLock::new(machine);
         write(&disk, &machine, 5, 1000).unwrap();
         let name = newest(&disk).unwrap().unwrap();
         let (header, pairs) = read(&disk, &name).unwrap();
+
         assert_eq!((header.index, header.cluster_id, pairs.len()), (77, 5, 2500));
-        let back = Machine::restore(header, pairs);
-        assert_eq!((back.kv.revision(), hash(&back.kv)), (revision, before));
+        let restored = Machine::restore(header, pairs);
+        assert_eq!((restored.kv.revision(), hash(&restored.kv)), (revision, before));
+
         let len = disk.read(&name).unwrap().len() as u64;
         disk.truncate(&name, len - 1).unwrap();
         assert!(matches!(read(&disk, &name), Err(SnapshotError::Damaged { .. })));

@@ -378,6 +378,7 @@ mod tests {
             let txn = Txn { success: vec![Op::put(format!("k{i}"), value)], ..Default::default() };
             machine.kv.txn(&txn).unwrap();
         }
+
         (machine.index, machine.term) = (index, 3);
         let disk = MemoryDisk::default();
         snapshot::write(&disk, &parking_lot::RwLock::new(machine), CLUSTER, 4).unwrap();
@@ -402,29 +403,30 @@ mod tests {
 
     #[test]
     fn resumes_and_installs_only_the_offered_snapshot() {
-        let (from, offer) = sender(77, "value", 9);
+        let (source, offer) = sender(77, "value", 9);
         for first in [0, 1, 100, offer.identity.size as usize - 1, offer.identity.size as usize] {
             for restart in [false, true] {
-                let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
+                let disk = MemoryDisk::default();
+                let mut incoming = SnapshotReceiver::default();
                 let (ticket, have) = begin(&mut incoming, &disk, &offer);
                 assert_eq!(have, 0);
                 if first > 0 {
-                    incoming.take(&disk, ticket, &bytes(&from, &offer, 0, first)).unwrap();
+                    incoming.take(&disk, ticket, &bytes(&source, &offer, 0, first)).unwrap();
                 }
                 if restart {
                     incoming = SnapshotReceiver::default();
                     sweep(&disk, Some(76)).unwrap();
                 }
-                let (again, have) = begin(&mut incoming, &disk, &offer);
+                let (new_ticket, have) = begin(&mut incoming, &disk, &offer);
                 assert!(have <= first as u64 && (restart || have == first as u64), "{first} {restart}: {have}");
                 assert!(restart || matches!(incoming.take(&disk, ticket, b"late"), Err(ReceiveError::Superseded)));
-                incoming.take(&disk, again, &bytes(&from, &offer, have, 1 << 20)).unwrap();
+                incoming.take(&disk, new_ticket, &bytes(&source, &offer, have, 1 << 20)).unwrap();
                 let checked = check_part(&disk, &offer.identity, CLUSTER);
-                incoming.finish(&disk, again, checked).unwrap();
+                incoming.finish(&disk, new_ticket, checked).unwrap();
                 assert_eq!(incoming.begin(&disk, &offer, CLUSTER, 0).unwrap(), TransferStart::NotNeeded);
                 install_received(&disk, 77, 3).unwrap();
                 let name = snapshot::file_name(77);
-                assert_eq!(disk.read(&name).unwrap(), from.read(&name).unwrap());
+                assert_eq!(disk.read(&name).unwrap(), source.read(&name).unwrap());
                 assert_eq!(disk.list().unwrap(), [name]);
             }
         }
@@ -432,18 +434,21 @@ mod tests {
 
     #[test]
     fn mismatched_partial_file_is_restarted() {
-        let (from, offer) = sender(77, "value", 9);
-        let check = |other: SnapshotOffer, expect: &str| {
-            let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
+        let (source, offer) = sender(77, "value", 9);
+        let check = |other: SnapshotOffer, expected: &str| {
+            let disk = MemoryDisk::default();
+            let mut incoming = SnapshotReceiver::default();
             let (ticket, _) = begin(&mut incoming, &disk, &offer);
-            incoming.take(&disk, ticket, &bytes(&from, &offer, 0, 200)).unwrap();
-            let begun = match incoming.begin(&disk, &other, CLUSTER, 70) {
+            incoming.take(&disk, ticket, &bytes(&source, &offer, 0, 200)).unwrap();
+            let outcome = match incoming.begin(&disk, &other, CLUSTER, 70) {
                 Ok(TransferStart::Resume { have, .. }) => format!("from {have}, {} files", disk.list().unwrap().len()),
                 Ok(TransferStart::NotNeeded) => "needless".to_owned(),
-                Err(refused) => format!("{refused:?}"),
+                Err(error) => format!("{error:?}"),
             };
-            assert_eq!(begun, expect);
+
+            assert_eq!(outcome, expected);
         };
+
         check(offer.clone(), "from 200, 1 files");
         check(sender(78, "value", 9).1, "from 0, 0 files");
         check(sender(77, "other", 9).1, "from 0, 0 files");
@@ -455,51 +460,63 @@ mod tests {
 
     #[test]
     fn discards_snapshot_with_any_corrupt_byte() {
-        let (from, offer) = sender(77, "value", 9);
+        let (source, offer) = sender(77, "value", 9);
         let size = offer.identity.size as usize;
-        for at in (0..size).step_by(7) {
-            let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
+
+        for offset in (0..size).step_by(7) {
+            let disk = MemoryDisk::default();
+            let mut incoming = SnapshotReceiver::default();
             let (ticket, _) = begin(&mut incoming, &disk, &offer);
-            let mut data = bytes(&from, &offer, 0, size);
-            data[at] ^= 1;
+            let mut data = bytes(&source, &offer, 0, size);
+            data[offset] ^= 1;
             incoming.take(&disk, ticket, &data).unwrap();
             let checked = check_part(&disk, &offer.identity, CLUSTER);
-            assert!(matches!(incoming.finish(&disk, ticket, checked), Err(ReceiveError::Mismatch { .. })), "byte {at}");
+
+            assert!(
+                matches!(incoming.finish(&disk, ticket, checked), Err(ReceiveError::Mismatch { .. })),
+                "byte {offset}"
+            );
             assert_eq!(begin(&mut incoming, &disk, &offer).1, 0);
         }
-        let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
+
+        let disk = MemoryDisk::default();
+        let mut incoming = SnapshotReceiver::default();
         let (ticket, _) = begin(&mut incoming, &disk, &offer);
-        let much = vec![0; size + 1];
-        assert!(matches!(incoming.take(&disk, ticket, &much), Err(ReceiveError::TooLarge { .. })));
+        let oversized = vec![0; size + 1];
+
+        assert!(matches!(incoming.take(&disk, ticket, &oversized), Err(ReceiveError::TooLarge { .. })));
         assert!(disk.list().unwrap().is_empty());
     }
 
     #[test]
     fn snapshot_being_sent_is_retained_until_released() {
         let (disk, _) = sender(77, "value", 9);
-        let sending = SnapshotSender::default();
-        sending.hold(77);
-        sending.hold(77);
+        let snapshot_sender = SnapshotSender::default();
+        snapshot_sender.hold(77);
+        snapshot_sender.hold(77);
         disk.append(&snapshot::file_name(78), b"newer").unwrap();
-        let names = || disk.list().unwrap().len();
-        crate::snapshots::outgoing::remove_outdated(&disk, &sending).unwrap();
-        sending.release(&disk, 77).unwrap();
-        assert_eq!(names(), 2);
-        sending.release(&disk, 77).unwrap();
-        assert_eq!(names(), 1);
+        let file_count = || disk.list().unwrap().len();
+
+        crate::snapshots::outgoing::remove_outdated(&disk, &snapshot_sender).unwrap();
+        snapshot_sender.release(&disk, 77).unwrap();
+        assert_eq!(file_count(), 2);
+
+        snapshot_sender.release(&disk, 77).unwrap();
+        assert_eq!(file_count(), 1);
     }
 
     #[test]
     fn startup_retains_newest_useful_partial_file() {
         let part = |index| SnapshotId { index, term: 3, size: 9, sum: 1 };
-        let check = |newest, expect: &[String]| {
+        let check = |newest, expected: &[String]| {
             let disk = MemoryDisk::default();
             for name in [part(5).part(), part(7).part(), part(8).complete()] {
                 disk.append(&name, b"x").unwrap();
             }
             sweep(&disk, newest).unwrap();
-            assert_eq!(disk.list().unwrap(), expect);
+            assert_eq!(disk.list().unwrap(), expected);
         };
+
         check(None, &[part(8).part()]);
         check(Some(7), &[part(8).part()]);
         check(Some(8), &[]);

@@ -86,38 +86,47 @@ mod tests {
 
     #[test]
     fn key_authorizes_only_its_member() {
-        let all = members(&[(1, "a"), (2, "b"), (3, "")]);
+        let group = members(&[(1, "a"), (2, "b"), (3, "")]);
         let removed = ["gone".to_owned(), "b".to_owned()];
-        let keys = KeyBindings { members: &all, removed: &removed };
-        let check = |key: &str, id: MemberId, expect: Result<(), &str>| {
-            let said = keys.authorize_as(key, id);
-            match expect {
-                Ok(()) => assert_eq!(said, Ok(()), "{key} as {id}"),
-                Err(why) => assert!(said.as_ref().is_err_and(|e| e.contains(why)), "{key} as {id}: {said:?}"),
+        let keys = KeyBindings { members: &group, removed: &removed };
+
+        let check = |key: &str, id: MemberId, expected: Result<(), &str>| {
+            let result = keys.authorize_as(key, id);
+            match expected {
+                Ok(()) => assert_eq!(result, Ok(()), "{key} as {id}"),
+                Err(fragment) => {
+                    assert!(result.as_ref().is_err_and(|e| e.contains(fragment)), "{key} as {id}: {result:?}")
+                }
             }
         };
+
         check("a", 1, Ok(()));
         check("a", 2, Err("a different key"));
         check("a", 3, Err("belongs to member 1,"));
         check("a", 9, Err("belongs to member 1,"));
         check("new", 1, Err("a different key"));
+
         // The member has no recorded key yet, or is unknown to a lagging member.
         check("new", 3, Ok(()));
         check("new", 9, Ok(()));
+
         for id in [1, 3, 9] {
             check("gone", id, Err("was removed"));
         }
+
         // Removed and later added again.
         check("b", 2, Ok(()));
     }
 
     #[test]
     fn accepts_unknown_key_only_while_a_member_has_none() {
-        let check = |known: &[(MemberId, &str)], key: &str, expect: bool| {
-            let (all, removed) = (members(known), ["gone".to_owned()]);
-            let keys = KeyBindings { members: &all, removed: &removed };
-            assert_eq!(keys.authorize_member(key).is_ok(), expect, "{key} of {known:?}");
+        let check = |known: &[(MemberId, &str)], key: &str, expected: bool| {
+            let group = members(known);
+            let removed = ["gone".to_owned()];
+            let keys = KeyBindings { members: &group, removed: &removed };
+            assert_eq!(keys.authorize_member(key).is_ok(), expected, "{key} of {known:?}");
         };
+
         check(&[(1, "a"), (2, "b")], "a", true);
         check(&[(1, "a"), (2, "b")], "c", false);
         check(&[(1, "a"), (2, "")], "c", true);
@@ -129,6 +138,7 @@ mod tests {
         let mut removed = Vec::new();
         remember_removed(&mut removed, ["".to_owned(), "a".to_owned()].into_iter());
         assert_eq!(removed, ["a"]);
+
         remember_removed(&mut removed, (0..REMOVED_KEYS_MAX).map(|n| n.to_string()));
         assert_eq!((removed.len(), removed[0].as_str()), (REMOVED_KEYS_MAX, "0"));
     }

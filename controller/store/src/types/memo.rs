@@ -33,15 +33,17 @@ mod tests {
 
     #[test]
     fn computes_value_once_per_type() {
-        let (memo, made) = (Memo::default(), Cell::new(0));
+        let memo = Memo::default();
+        let init_calls = Cell::new(0);
         let length = |text: &'static str| {
             memo.get_or_init(|| {
-                made.set(made.get() + 1);
+                init_calls.set(init_calls.get() + 1);
                 text.len()
             })
         };
-        assert_eq!((*length("four"), *length("whatever comes later"), made.get()), (4, 4, 1));
+
+        assert_eq!((*length("four"), *length("whatever comes later"), init_calls.get()), (4, 4, 1));
         assert_eq!(*memo.get_or_init(|| "another type"), "another type");
-        assert_eq!((*length(""), made.get()), (4, 1));
+        assert_eq!((*length(""), init_calls.get()), (4, 1));
     }
 }

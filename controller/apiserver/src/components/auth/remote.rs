@@ -81,10 +81,12 @@ mod tests {
         user.extra.insert("example.com/scopes%".into(), vec!["a b".into(), "c".into()]);
         let mut headers = HeaderMap::new();
         write(&mut headers, &user).expect("headers");
+
         assert!(headers.contains_key("x-remote-extra-example.com%2fscopes%25"), "{headers:?}");
         assert_eq!(read(&headers), Some(user));
         assert_eq!(read(&HeaderMap::new()), None);
         assert!(write(&mut headers, &UserInfo::new("a\nb", [])).is_err());
+
         let robot =
             HeaderMap::from_iter([(HeaderName::from_static("x-remote-user"), HeaderValue::from_static("robot"))]);
         assert_eq!(read(&robot), Some(UserInfo::new("robot", [AUTHENTICATED])));

@@ -173,10 +173,11 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn generated_names_fit() {
+    fn generated_name_is_truncated_and_uid_is_version_4() {
         let mut object = json!({"metadata": {"generateName": "a".repeat(70)}});
         generate_name(&mut object, &Environment::default());
         assert_eq!(meta::name(&object).len(), 63);
+
         let uid = new_uid(&Environment::default());
         assert_eq!((uid.len(), &uid[14..15]), (36, "4"));
     }

@@ -167,10 +167,11 @@ mod tests {
 
     #[test]
     fn splits_large_lists_into_batches() {
-        let check = |megabytes: &[usize], expect: &[&[usize]]| {
-            let all: Vec<usize> = (0..megabytes.len()).collect();
-            assert_eq!(batches(&all, |index| megabytes[index] << 20), expect, "{megabytes:?}");
+        let check = |megabytes: &[usize], expected: &[&[usize]]| {
+            let indexes: Vec<usize> = (0..megabytes.len()).collect();
+            assert_eq!(batches(&indexes, |index| megabytes[index] << 20), expected, "{megabytes:?}");
         };
+
         check(&[], &[]);
         check(&[1, 1, 2, 1], &[&[0, 1, 2], &[3]]);
         check(&[9, 1, 3, 1], &[&[0], &[1, 2], &[3]]);

@@ -34,11 +34,13 @@ mod tests {
     #[test]
     fn ends_only_when_its_own_kind_changes() {
         let kinds = Kinds::default();
-        let add = |name: &str| kinds.change(|all| all.with(Kind::new("example.com", "v1", name)));
+        let add = |name: &str| kinds.change(|registry| registry.with(Kind::new("example.com", "v1", name)));
         add("Boat");
         let boat = kinds.now().by_kind("example.com", "v1", "Boat").unwrap();
         let pod = kinds.now().by_kind("", "v1", "Pod").unwrap();
-        let (mut boats, mut pods) = (KindMonitor::follow(&kinds, &boat), KindMonitor::follow(&kinds, &pod));
+        let mut boats = KindMonitor::follow(&kinds, &boat);
+        let mut pods = KindMonitor::follow(&kinds, &pod);
+
         add("Ship");
         assert!(boats.ended().now_or_never().is_none());
         add("Boat");
@@ -46,10 +48,11 @@ mod tests {
         assert_eq!(
             KindMonitor::follow(&kinds, &boat).ended().now_or_never(),
             Some(false),
-            "also where it was another before"
+            "the kind was replaced before the monitor started"
         );
-        let now = kinds.now().by_kind("example.com", "v1", "Boat").unwrap();
-        kinds.change(|all| all.replaced(&[now], Vec::new()));
+
+        let current_boat = kinds.now().by_kind("example.com", "v1", "Boat").unwrap();
+        kinds.change(|registry| registry.replaced(&[current_boat], Vec::new()));
         assert_eq!(boats.ended().now_or_never(), Some(true));
         assert!(pods.ended().now_or_never().is_none());
     }

@@ -291,24 +291,31 @@ mod tests {
         let mut table = Table::default();
         table.apply("prioritylevelconfigurations/global-default", Some(level.to_string().as_bytes()));
         table.apply("flowschemas/global-default", Some(schema.to_string().as_bytes()));
-        let order = table.classifier.clone();
+        let classifier = table.classifier.clone();
+
         // One seat for each of the two levels, and none is lent.
-        let level = order.limits(1).iter().position(|(name, _)| name == "global-default").unwrap();
-        let wait = || {
+        let level = classifier.limits(1).iter().position(|(name, _)| name == "global-default").unwrap();
+        let enqueue = || {
             let (sender, receiver) = oneshot::channel();
-            let position = fairness.pool.configured(&order).seats.enqueue(level, 0, sender).unwrap();
+            let position = fairness.pool.configured(&classifier).seats.enqueue(level, 0, sender).unwrap();
             QueuedRequest { pool: fairness.pool.clone(), position, receiver }
         };
-        let mut first = Vec::new();
-        while let Some(seat) = fairness.pool.configured(&order).seats.take(level) {
-            first.push(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat), acquired_at: Instant::now() });
+
+        let mut held_seats = Vec::new();
+        while let Some(seat) = fairness.pool.configured(&classifier).seats.take(level) {
+            held_seats.push(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat), acquired_at: Instant::now() });
         }
-        let (gone, told_and_gone, last) = (wait(), wait(), wait());
-        drop(gone);
-        first.pop();
+
+        let cancelled = enqueue();
+        let cancelled_after_grant = enqueue();
+        let last = enqueue();
+        drop(cancelled);
+        held_seats.pop();
+
         // It has been assigned a seat but has not received it yet.
-        drop(told_and_gone);
+        drop(cancelled_after_grant);
         let seat = skiff_test_support::soon(last.seat()).await;
+
         assert!(seat.is_some());
     }
 
@@ -317,14 +324,16 @@ mod tests {
     fn uncontended_seat_is_cheap() {
         let fairness = Fairness::new(600);
         let mut table = Table::default();
-        let all = [
+        let defaults = [
             ("prioritylevelconfigurations", skiff_api::fairness::levels()),
             ("flowschemas", skiff_api::fairness::schemas()),
         ];
-        for (place, object) in all.into_iter().flat_map(|(place, objects)| objects.into_iter().map(move |o| (place, o)))
+        for (resource, object) in defaults
+            .into_iter()
+            .flat_map(|(resource, objects)| objects.into_iter().map(move |object| (resource, object)))
         {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            table.apply(&format!("{place}/{name}"), Some(object.to_string().as_bytes()));
+            table.apply(&format!("{resource}/{name}"), Some(object.to_string().as_bytes()));
         }
         let groups = ["system:authenticated".to_owned()];
         let flow_attributes = FlowRequest {

@@ -193,6 +193,7 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::http::request::Query;
 
     /// The verb of each series of the request counter.
     fn counted_verbs(metrics: &Metrics) -> Vec<String> {
@@ -202,7 +203,6 @@ mod tests {
         verbs.sort();
         verbs
     }
-    use crate::protocol::http::request::Query;
 
     #[test]
     fn made_up_methods_share_one_series() {
@@ -210,6 +210,7 @@ mod tests {
         for verb in ["get", "made-up", "another"] {
             metrics.end(verb, "", 401, Duration::ZERO);
         }
+
         let verbs = counted_verbs(&metrics);
         assert_eq!(verbs, ["GET", "OTHER"]);
     }
@@ -222,6 +223,7 @@ mod tests {
             let info = RequestInfo::parse(method, &path, &Query::default()).unwrap();
             metrics.end_request(skiff_api::kinds::builtin(), &info, 200, Duration::ZERO);
         }
+
         assert_eq!(counted_verbs(&metrics), ["CREATE", "GET", "POST", "PUT", "UPDATE"]);
         let text = metrics.render();
         assert_eq!(text.matches("sli_duration_seconds_count").count(), 2, "{text}");
@@ -230,23 +232,26 @@ mod tests {
 
     #[test]
     fn unknown_resources_are_labelled_other() {
-        let check = |method: &str, path: &str, expect: (&str, &str)| {
+        for (method, path, expected) in [
+            ("GET", "/api/v1/pods", ("list", "pods")),
+            ("GET", "/apis/apps/v1/namespaces/a/deployments/d", ("get", "deployments")),
+            ("GET", "/api/v1/made-up", ("list", "other")),
+            ("GET", "/apis/x/v1/pods%22%7D%201", ("list", "other")),
+            ("GET", "/metrics", ("get", "")),
+            ("MADEUP", "/metrics", ("other", "")),
+        ] {
             let info = RequestInfo::parse(method, path, &Query::default()).unwrap_or_default();
             let (verb, resource) = labels(skiff_api::kinds::builtin(), &info);
-            assert_eq!((verb, resource.as_str()), expect, "{method} {path}");
-        };
-        check("GET", "/api/v1/pods", ("list", "pods"));
-        check("GET", "/apis/apps/v1/namespaces/a/deployments/d", ("get", "deployments"));
-        check("GET", "/api/v1/made-up", ("list", "other"));
-        check("GET", "/apis/x/v1/pods%22%7D%201", ("list", "other"));
-        check("GET", "/metrics", ("get", ""));
-        check("MADEUP", "/metrics", ("other", ""));
+            assert_eq!((verb, resource.as_str()), expected, "{method} {path}");
+        }
+
         let metrics = Metrics::default();
         for n in 0..1000 {
             let info = RequestInfo::parse(&format!("M{n}"), &format!("/x{n}"), &Query::default()).unwrap();
             let (verb, resource) = labels(skiff_api::kinds::builtin(), &info);
             metrics.end(verb, &resource, 403, Duration::ZERO);
         }
+
         assert_eq!(counted_verbs(&metrics).len(), 1);
     }
 }

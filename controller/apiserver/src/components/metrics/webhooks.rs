@@ -106,10 +106,12 @@ mod tests {
             is_rejected: true,
             took,
         };
+
         webhooks.admission(&call);
         webhooks.admission(&AdmissionSample { is_rejected: false, ..call });
         webhooks.converted("", took);
-        let out = metrics.render();
+        let rendered = metrics.render();
+
         for line in [
             r#"apiserver_admission_webhook_rejection_count{error_type="calling_webhook_error",name="w.x.y",operation="CREATE",rejection_code="503",type="admit"} 1"#,
             r#"apiserver_admission_webhook_fail_open_count{name="w.x.y",type="admit"} 1"#,
@@ -118,7 +120,7 @@ mod tests {
             r#"apiserver_conversion_webhook_duration_seconds_bucket{failure_type="",result="success",le="0.025"} 1"#,
             "# TYPE apiserver_admission_webhook_admission_duration_seconds histogram",
         ] {
-            assert!(out.lines().any(|found| found == line), "{line}\n{out}");
+            assert!(rendered.lines().any(|found| found == line), "{line}\n{rendered}");
         }
     }
 }

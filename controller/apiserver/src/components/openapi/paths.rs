@@ -291,7 +291,9 @@ mod tests {
 
     #[test]
     fn operation_ids_match_upstream() {
-        let all = json!([of(kinds::builtin(), "v1"), of(kinds::builtin(), "rbac.authorization.k8s.io/v1")]).to_string();
+        let document =
+            json!([of(kinds::builtin(), "v1"), of(kinds::builtin(), "rbac.authorization.k8s.io/v1")]).to_string();
+
         for name in [
             "listCoreV1PodForAllNamespaces",
             "deleteCoreV1CollectionNamespacedPod",
@@ -301,7 +303,7 @@ mod tests {
             "createRbacAuthorizationV1ClusterRole",
             "rbacAuthorization_v1",
         ] {
-            assert!(all.contains(&format!("\"{name}\"")), "{name}");
+            assert!(document.contains(&format!("\"{name}\"")), "{name}");
         }
     }
 
@@ -310,12 +312,15 @@ mod tests {
         let paths = of(kinds::builtin(), "apps/v1");
         let path = &paths["/apis/apps/v1/namespaces/{namespace}/deployments"];
         assert_eq!(path["get"]["x-kubernetes-group-version-kind"]["kind"], "Deployment");
+
         let patch = &paths["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         let parameters = patch["parameters"].as_array().into_iter().flatten();
         let names: Vec<&str> = parameters.filter_map(|p| p["name"].as_str()).collect();
         assert!(names.contains(&"fieldValidation") && names.contains(&"dryRun"));
+
         let core = of(kinds::builtin(), "v1");
         let proxy = &core["/api/v1/namespaces/{namespace}/pods/{name}/proxy/{path}"];
+
         for method in ["delete", "get", "head", "options", "patch", "post", "put"] {
             assert_eq!(proxy[method]["x-kubernetes-action"], "connect", "{method}");
         }

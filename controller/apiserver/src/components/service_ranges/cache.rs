@@ -109,29 +109,37 @@ mod tests {
 
     #[test]
     fn only_ready_ranges_are_allocatable() {
-        let own: ServiceCidr = "10.43.0.0/16".parse().unwrap();
-        let check = |objects: &[(&str, Value)], expect: &[&str]| {
+        let default_range: ServiceCidr = "10.43.0.0/16".parse().unwrap();
+        let check = |objects: &[(&str, Value)], expected: &[&str]| {
             let mut table = Table::default();
             for (name, object) in objects {
                 table.apply(name, Some(object.to_string().as_bytes()));
             }
-            let found: Vec<String> = table.allocatable(&[own]).iter().map(ToString::to_string).collect();
-            assert_eq!(found, expect, "{objects:?}");
-            assert!(expect.iter().all(|range| table.known(&[own]).contains(&range.parse().unwrap())), "{objects:?}");
+
+            let found: Vec<String> = table.allocatable(&[default_range]).iter().map(ToString::to_string).collect();
+            assert_eq!(found, expected, "{objects:?}");
+            assert!(
+                expected.iter().all(|range| table.known(&[default_range]).contains(&range.parse().unwrap())),
+                "{objects:?}"
+            );
             assert_eq!(
-                table.known(&[own]).len(),
+                table.known(&[default_range]).len(),
                 1 + 2 * objects.iter().filter(|(name, _)| *name != DEFAULT_NAME).count()
             );
         };
+
         let range = |cidrs: &[&str], ready: &str, metadata: Value| json!({"metadata": metadata, "spec": {"cidrs": cidrs}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-        let (yes, ends) = (json!({}), json!({"deletionTimestamp": "2026-01-02T03:04:05Z"}));
+        let live = json!({});
+        let terminating = json!({"deletionTimestamp": "2026-01-02T03:04:05Z"});
+
         check(&[], &["10.43.0.0/16"]);
-        check(&[("kubernetes", range(&["10.43.0.0/16"], "False", yes.clone()))], &["10.43.0.0/16"]);
-        check(&[("kubernetes", range(&["10.43.0.0/16"], "True", ends.clone()))], &[]);
-        let more =
+        check(&[("kubernetes", range(&["10.43.0.0/16"], "False", live.clone()))], &["10.43.0.0/16"]);
+        check(&[("kubernetes", range(&["10.43.0.0/16"], "True", terminating.clone()))], &[]);
+
+        let extra_range =
             |ready: &str, metadata: &Value| ("more", range(&["10.9.0.0/24", "fd00::/64"], ready, metadata.clone()));
-        check(&[more("True", &yes)], &["10.43.0.0/16", "10.9.0.0/24", "fd00::/64"]);
-        check(&[more("False", &yes)], &["10.43.0.0/16"]);
-        check(&[more("True", &ends)], &["10.43.0.0/16"]);
+        check(&[extra_range("True", &live)], &["10.43.0.0/16", "10.9.0.0/24", "fd00::/64"]);
+        check(&[extra_range("False", &live)], &["10.43.0.0/16"]);
+        check(&[extra_range("True", &terminating)], &["10.43.0.0/16"]);
     }
 }

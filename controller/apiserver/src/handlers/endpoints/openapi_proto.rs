@@ -211,11 +211,11 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn bytes_of_a_small_document() {
+    fn small_document_encodes_to_expected_bytes() {
         let document = json!({"swagger": "2.0", "info": {"title": "t", "version": "v"}, "paths": {},
             "definitions": {"X": {"type": "object", "x-a": "b"}}});
         #[rustfmt::skip]
-        let expect: &[u8] = &[
+        let expected: &[u8] = &[
             0x0a, 3, b'2', b'.', b'0', // swagger
             0x12, 6, 0x0a, 1, b't', 0x12, 1, b'v', // info
             0x42, 0, // no paths
@@ -223,6 +223,7 @@ mod tests {
             0xb2, 1, 8, 0x0a, 6, b'o', b'b', b'j', b'e', b'c', b't', // its type
             0xfa, 1, 12, 0x0a, 3, b'x', b'-', b'a', 0x12, 5, 0x12, 3, b'"', b'b', b'"', // x-a: "b"
         ];
-        assert_eq!(encode(&document), expect);
+
+        assert_eq!(encode(&document), expected);
     }
 }

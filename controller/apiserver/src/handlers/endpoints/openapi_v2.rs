@@ -150,12 +150,13 @@ mod tests {
             }}}},
         });
         let v2 = from_v3([v3].into_iter());
-        let at = |pointer: &str| v2.pointer(pointer).cloned().unwrap_or_default();
-        assert_eq!(at("/definitions/X/properties/one"), json!({"description": "d", "$ref": "#/definitions/Y"}));
-        assert_eq!(at("/definitions/X/properties/amount"), json!({"type": "string"}));
-        assert_eq!(at("/paths/~1x/put/parameters/0/schema/$ref"), "#/definitions/X");
-        assert_eq!(at("/paths/~1x/put/parameters/1"), json!({"name": "dryRun", "in": "query", "type": "string"}));
-        assert_eq!(at("/paths/~1x/put/responses/200/schema/$ref"), "#/definitions/X");
-        assert_eq!(at("/paths/~1x/parameters/0/type"), "string");
+        let value_at = |pointer: &str| v2.pointer(pointer).cloned().unwrap_or_default();
+
+        assert_eq!(value_at("/definitions/X/properties/one"), json!({"description": "d", "$ref": "#/definitions/Y"}));
+        assert_eq!(value_at("/definitions/X/properties/amount"), json!({"type": "string"}));
+        assert_eq!(value_at("/paths/~1x/put/parameters/0/schema/$ref"), "#/definitions/X");
+        assert_eq!(value_at("/paths/~1x/put/parameters/1"), json!({"name": "dryRun", "in": "query", "type": "string"}));
+        assert_eq!(value_at("/paths/~1x/put/responses/200/schema/$ref"), "#/definitions/X");
+        assert_eq!(value_at("/paths/~1x/parameters/0/type"), "string");
     }
 }

@@ -186,20 +186,22 @@ mod tests {
 
     #[test]
     fn log_options_handle_extreme_numbers() {
-        let check = |query: &str, expect: Result<(), &str>| {
+        let check = |query: &str, expected: Result<(), &str>| {
             let query = crate::protocol::http::request::Query::parse(query);
             let found = log_options(&query, "p").map(drop).map_err(|status| status.message);
-            match expect {
+            match expected {
                 Ok(()) => assert_eq!(found, Ok(()), "{query:?}"),
-                Err(part) => assert!(found.as_ref().is_err_and(|m| m.contains(part)), "{query:?}: {found:?}"),
+                Err(fragment) => assert!(found.as_ref().is_err_and(|m| m.contains(fragment)), "{query:?}: {found:?}"),
             }
         };
+
         for key in ["sinceSeconds", "tailLines", "limitBytes"] {
             check(&format!("{key}=9223372036854775807"), Ok(()));
             check(&format!("{key}=9223372036854775808"), Err("value out of range"));
             check(&format!("{key}=-9223372036854775808"), Err("must be greater than"));
             check(&format!("{key}=x"), Err("invalid syntax"));
         }
+
         check("tailLines=0", Ok(()));
         check("sinceSeconds=0", Err("sinceSeconds: Invalid value: 0: must be greater than 0"));
         check("limitBytes=0", Err("limitBytes: Invalid value: 0: must be greater than 0"));
@@ -210,27 +212,28 @@ mod tests {
 
     #[test]
     fn a_log_needs_a_container_that_ran() {
-        let check = |state: Value, last: Value, previous: bool, expect: Option<&str>| {
+        let check = |state: Value, last_state: Value, previous: bool, expected: Option<&str>| {
             let pod = json!({
                 "metadata": {"name": "p"},
-                "status": {"containerStatuses": [{"name": "c", "state": state, "lastState": last}]},
+                "status": {"containerStatuses": [{"name": "c", "state": state, "lastState": last_state}]},
             });
             let message = check_has_log(&pod, "c", previous).err().map(|s| s.message);
-            assert_eq!(message.as_deref(), expect);
+            assert_eq!(message.as_deref(), expected);
             assert!(check_has_log(&pod, "without a status", previous).is_ok());
         };
+
         let waiting = json!({"waiting": {"reason": "ContainerCreating"}});
-        let ended = json!({"terminated": {"exitCode": 1}});
+        let terminated = json!({"terminated": {"exitCode": 1}});
         check(json!({"running": {}}), json!({}), false, None);
-        check(ended.clone(), json!({}), false, None);
-        check(waiting.clone(), ended.clone(), false, None);
+        check(terminated.clone(), json!({}), false, None);
+        check(waiting.clone(), terminated.clone(), false, None);
         check(
             waiting.clone(),
             json!({}),
             false,
             Some("container \"c\" in pod \"p\" is waiting to start: ContainerCreating"),
         );
-        check(waiting, ended, true, None);
+        check(waiting, terminated, true, None);
         check(
             json!({"running": {}}),
             json!({}),

@@ -197,6 +197,7 @@ mod tests {
             json!({"metadata": {"name": "b", "generation": 1}, "spec": {}, "status": {"observedGeneration": 1,
                 "disruptionsAllowed": allowed, "currentHealthy": 1, "desiredHealthy": 1}})
         };
+
         let pod = |ready: &str| json!({"metadata": {"name": "p"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let granted = grant(&budget(1), &pod("True"), Timestamp::UNIX_EPOCH).unwrap().unwrap();
         assert_eq!(granted["status"]["disruptionsAllowed"], 0);

@@ -267,29 +267,34 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn names_with_schemes_and_ports() {
-        let check = |text: &str, expect: Option<(bool, &str, &str)>| {
-            let found = ProxyName::parse(text).map(|named| (named.is_secure, named.name, named.port));
-            assert_eq!(found, expect, "{text}");
+    fn parses_scheme_and_port_from_name() {
+        let check = |text: &str, expected: Option<(bool, &str, &str)>| {
+            let found =
+                ProxyName::parse(text).map(|proxy_name| (proxy_name.is_secure, proxy_name.name, proxy_name.port));
+            assert_eq!(found, expected, "{text}");
         };
+
         check("web", Some((false, "web", "")));
         check("web:http", Some((false, "web", "http")));
         check("https:web:", Some((true, "web", "")));
         check("http:web:80", Some((false, "web", "80")));
-        for refused in ["", ":80", "ftp:web:21", "a:b:c:d", "https::443"] {
-            check(refused, None);
+
+        for invalid in ["", ":80", "ftp:web:21", "a:b:c:d", "https::443"] {
+            check(invalid, None);
         }
     }
 
     #[test]
     fn proxy_path_keeps_its_encoding() {
-        let check = |path: &str, expect: Option<&str>| {
-            assert_eq!(split(path, 7).map(|(_, rest)| rest), expect, "{path}");
+        let check = |path: &str, expected: Option<&str>| {
+            assert_eq!(split(path, 7).map(|(_, rest)| rest), expected, "{path}");
         };
         let base = "/api/v1/namespaces/a/pods/p/proxy";
+
         for rest in ["", "/", "/x", "/x%2Fy//z/", "//", "/..%2f"] {
             check(&format!("{base}{rest}"), Some(rest));
         }
+
         check("//api/v1/namespaces%2Fa/pods/p/proxy/x", Some("/x"));
         check("/api/v1/namespaces/a/pods/p/proxy%2Fx", None);
     }
@@ -297,10 +302,11 @@ mod tests {
     #[test]
     fn selects_pod_port() {
         let pod = json!({"spec": {"containers": [{}, {"ports": [{"name": "web", "containerPort": 8080}, {"containerPort": 9}]}]}});
-        let check = |pod: &Value, id: &str, expect: Option<u16>| {
-            let named = ProxyName::parse(id).expect("a name");
-            assert_eq!(pod_port(pod, &named).ok(), expect, "{id}");
+        let check = |pod: &Value, id: &str, expected: Option<u16>| {
+            let proxy_name = ProxyName::parse(id).expect("a name");
+            assert_eq!(pod_port(pod, &proxy_name).ok(), expected, "{id}");
         };
+
         check(&pod, "p", Some(8080));
         check(&pod, "p:81", Some(81));
         check(&pod, "p:web", Some(8080));
@@ -312,7 +318,7 @@ mod tests {
 
     #[test]
     fn rejects_non_global_addresses() {
-        for (address, expect) in [
+        for (address, expected) in [
             ("10.42.0.7", true),
             ("fd00::7", true),
             ("127.0.0.1", false),
@@ -322,7 +328,7 @@ mod tests {
             ("::1", false),
             ("fe80::1", false),
         ] {
-            assert_eq!(is_global(&address.parse().expect("an address")), expect, "{address}");
+            assert_eq!(is_global(&address.parse().expect("an address")), expected, "{address}");
         }
     }
 }

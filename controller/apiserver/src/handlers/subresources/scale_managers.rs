@@ -119,29 +119,36 @@ mod tests {
     fn entries_round_trip_through_scale() {
         let kind = kinds::by_kind("apps", "v1", "Deployment").unwrap();
         let path = scale_replicas_path();
-        let whole = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
-        let owner = entry("a", "Update", "apps/v1", whole);
-        let alone = entry("b", "Apply", "apps/v1", field_set_of(&path));
+        let spec_fields = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
+        let owner = entry("a", "Update", "apps/v1", spec_fields);
+        let replicas_owner = entry("b", "Apply", "apps/v1", field_set_of(&path));
         let other = entry("c", "Update", "apps/v1", json!({"f:metadata": {}}));
-        let object = json!({"metadata": {"managedFields": [owner, alone, other]}});
-        let shown = of_scale(&kind, &path, &object);
+        let object = json!({"metadata": {"managedFields": [owner, replicas_owner, other]}});
+        let scale_entries = of_scale(&kind, &path, &object);
+
         assert_eq!(
-            shown,
+            scale_entries,
             [
                 entry("a", "Update", SCALE_API_VERSION, field_set_of(&path)),
                 entry("b", "Apply", SCALE_API_VERSION, field_set_of(&path))
             ]
         );
+
         // Nothing has changed.
-        let back = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": shown}}));
-        assert_eq!(back, [alone, owner, other.clone()]);
+        let round_tripped = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": scale_entries}}));
+        assert_eq!(round_tripped, [replicas_owner, owner, other.clone()]);
+
         // A third manager takes the field from both.
-        let mut taker = entry("d", "Apply", SCALE_API_VERSION, field_set_of(&path));
-        taker["subresource"] = json!("scale");
-        let taken = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": [taker]}}));
-        let mut expect = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": field_set_of(&path)});
-        expect["subresource"] = json!("scale");
-        assert_eq!(taken, [expect, entry("a", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})), other]);
+        let mut new_owner = entry("d", "Apply", SCALE_API_VERSION, field_set_of(&path));
+        new_owner["subresource"] = json!("scale");
+        let after_takeover = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": [new_owner]}}));
+        let mut expected = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": field_set_of(&path)});
+
+        expected["subresource"] = json!("scale");
+        assert_eq!(
+            after_takeover,
+            [expected, entry("a", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})), other]
+        );
     }
 
     #[test]
@@ -150,10 +157,11 @@ mod tests {
         let kind = Kind::new("boats.example.com", "v1", "Boat");
         let fields = json!({"f:spec": {"f:crew": {"f:hands": {}}, "f:sail": {}}});
         let object = json!({"metadata": {"managedFields": [entry("a", "Update", "boats.example.com/v1", fields)]}});
-        let shown = of_scale(&kind, &path, &object);
-        assert_eq!(shown, [entry("a", "Update", SCALE_API_VERSION, json!({"f:spec": {"f:replicas": {}}}))]);
-        let gone = of_object(&kind, &path, &object, &json!({}));
-        assert_eq!(gone, [entry("a", "Update", "boats.example.com/v1", json!({"f:spec": {"f:sail": {}}}))]);
+        let scale_entries = of_scale(&kind, &path, &object);
+
+        assert_eq!(scale_entries, [entry("a", "Update", SCALE_API_VERSION, json!({"f:spec": {"f:replicas": {}}}))]);
+        let after_removal = of_object(&kind, &path, &object, &json!({}));
+        assert_eq!(after_removal, [entry("a", "Update", "boats.example.com/v1", json!({"f:spec": {"f:sail": {}}}))]);
         assert_eq!(field_set_of(&path), json!({"f:spec": {"f:crew": {"f:hands": {}}}}));
     }
 }

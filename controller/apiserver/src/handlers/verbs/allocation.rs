@@ -427,23 +427,26 @@ mod tests {
     #[test]
     fn legacy_record_is_orphaned_without_its_service() {
         let service = json!({"spec": {"clusterIPs": ["10.43.0.9"]}});
-        let note = |ip: &str| {
-            let (key, value) = (format!("{LEGACY_PREFIX}{ip}").into(), Bytes::new());
+        let record = |ip: &str| {
+            let key = format!("{LEGACY_PREFIX}{ip}").into();
+            let value = Bytes::new();
             KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: 0 }
         };
-        let notes = ["10.43.0.8", "10.43.0.9", "10.43.0.90"].map(note);
-        let found: Vec<&KeyValue> = find_orphaned(&notes, &[service]).collect();
-        assert_eq!(found, [&notes[0], &notes[2]]);
+
+        let records = ["10.43.0.8", "10.43.0.9", "10.43.0.90"].map(record);
+        let found: Vec<&KeyValue> = find_orphaned(&records, &[service]).collect();
+        assert_eq!(found, [&records[0], &records[2]]);
     }
 
     #[test]
     fn rejects_external_ip_in_service_range() {
         let ranges: Vec<ServiceCidr> = ["10.43.0.0/16", "10.9.0.0/24"].map(|text| text.parse().unwrap()).into();
-        let check = |before: &[&str], after: &[&str], expect: Option<&str>| {
+        let check = |before: &[&str], after: &[&str], expected: Option<&str>| {
             let service = |ips: &[&str]| json!({"spec": {"externalIPs": ips}});
             let found = check_external_ips(&ranges, &service(after), Some(&service(before)));
-            assert_eq!(found.map(|error| error.field), expect.map(String::from), "{before:?} {after:?}");
+            assert_eq!(found.map(|error| error.field), expected.map(String::from), "{before:?} {after:?}");
         };
+
         check(&[], &["192.0.2.1", "fd00::1", "x"], None);
         check(&[], &["192.0.2.1", "10.9.0.7"], Some("spec.externalIPs[1]"));
         check(&[], &["10.43.0.1"], Some("spec.externalIPs[0]"));
@@ -454,13 +457,15 @@ mod tests {
     #[test]
     fn ranges_are_weighted_by_size() {
         let ranges: Vec<ServiceCidr> = ["10.0.0.0/24", "10.1.0.0/25"].map(|text| text.parse().unwrap()).into();
-        let outside = crate::config::environment::Environment::default();
-        let mut drawn = [0, 0];
+        let environment = crate::config::environment::Environment::default();
+        let mut counts = [0, 0];
+
         for _ in 0..3000 {
-            let found = pick_range(&ranges, &outside).unwrap();
-            drawn[ranges.iter().position(|range| *range == found).unwrap()] += 1;
+            let found = pick_range(&ranges, &environment).unwrap();
+            counts[ranges.iter().position(|range| *range == found).unwrap()] += 1;
         }
-        assert!((1700..2300).contains(&drawn[0]) && drawn[0] + drawn[1] == 3000, "{drawn:?}");
-        assert_eq!(pick_range(&[], &outside), None);
+
+        assert!((1700..2300).contains(&counts[0]) && counts[0] + counts[1] == 3000, "{counts:?}");
+        assert_eq!(pick_range(&[], &environment), None);
     }
 }

@@ -282,14 +282,15 @@ mod tests {
     fn handles_extreme_grace_periods() {
         let kind = skiff_api::kinds::by_kind("", "v1", "Pod").unwrap();
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
-        for own in [0, 1, -1, i64::MAX, i64::MIN] {
-            for asked in [None, Some(0), Some(1), Some(-1), Some(i64::MAX), Some(i64::MIN)] {
-                let mut pod = json!({"metadata": {"name": "p", "generation": 1}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": own}});
-                let options = DeleteOptions { grace_seconds: asked, ..Default::default() };
+
+        for pod_grace in [0, 1, -1, i64::MAX, i64::MIN] {
+            for requested_grace in [None, Some(0), Some(1), Some(-1), Some(i64::MAX), Some(i64::MIN)] {
+                let mut pod = json!({"metadata": {"name": "p", "generation": 1}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": pod_grace}});
+                let options = DeleteOptions { grace_seconds: requested_grace, ..Default::default() };
                 // Delete it again with various grace periods.
                 for again in [None, Some(0), Some(5), Some(i64::MAX)] {
                     if let Step::Mark(marked) = plan(&kind, &pod, &options, now) {
-                        assert!(meta::deletion_timestamp(&marked).is_some(), "{own} {asked:?}");
+                        assert!(meta::deletion_timestamp(&marked).is_some(), "{pod_grace} {requested_grace:?}");
                         pod = marked;
                     }
                     let again = DeleteOptions { grace_seconds: again, ..Default::default() };
@@ -297,35 +298,39 @@ mod tests {
                 }
             }
         }
+
         // Extreme stored values are handled too.
-        for (at, grace) in [
+        for (deleted_at, grace) in [
             ("9999-12-30T22:00:00Z", i64::MIN),
             ("-009999-01-02T01:59:59Z", i64::MAX),
             ("2026-01-01T00:00:00Z", i64::MAX),
         ] {
-            let metadata = json!({"name": "p", "deletionTimestamp": at, "deletionGracePeriodSeconds": grace});
+            let metadata = json!({"name": "p", "deletionTimestamp": deleted_at, "deletionGracePeriodSeconds": grace});
             let pod = json!({"metadata": metadata, "spec": {"nodeName": "n"}});
             let _ = plan(&kind, &pod, &DeleteOptions { grace_seconds: Some(3), ..Default::default() }, now);
         }
     }
 
     #[test]
-    fn a_deletion_is_planned() {
+    fn finalizers_turn_removal_into_marking() {
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
-        let check = |object: Value, options: DeleteOptions, expect: &str| {
+        let check = |object: Value, options: DeleteOptions, expected: &str| {
             let kind = skiff_api::kinds::by_kind("", "v1", "ConfigMap").unwrap();
             let found = match plan(&kind, &object, &options, now) {
                 Step::Stay => "stay".to_string(),
                 Step::Remove(_) => "remove".to_string(),
                 Step::Mark(new) => new["metadata"].to_string(),
             };
-            assert_eq!(found, expect);
+            assert_eq!(found, expected);
         };
+
         let foreground = DeleteOptions { propagation: Some("Foreground".into()), ..Default::default() };
         check(json!({"metadata": {"name": "a"}}), DeleteOptions::default(), "remove");
+
         let marked = r#"{"name":"a","finalizers":["foregroundDeletion"],"deletionTimestamp":"2026-01-02T03:04:05Z","deletionGracePeriodSeconds":0}"#;
         check(json!({"metadata": {"name": "a"}}), foreground.clone(), marked);
         check(json!({"metadata": skiff_json::from_str::<Value>(marked).unwrap()}), foreground, "stay");
+
         let generation = r#"{"name":"a","generation":3,"finalizers":["x/y"],"deletionTimestamp":"2026-01-02T03:04:05Z","deletionGracePeriodSeconds":0}"#;
         let with_finalizer = json!({"metadata": {"name": "a", "generation": 2, "finalizers": ["x/y"]}});
         check(with_finalizer, DeleteOptions::default(), generation);

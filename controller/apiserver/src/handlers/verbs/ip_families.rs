@@ -154,39 +154,47 @@ mod tests {
 
     /// Builds a Service from a space-separated policy, families and addresses.
     fn service(spec_text: &str) -> Value {
-        let of = |is: fn(&&str) -> bool| spec_text.split_whitespace().filter(is).collect::<Vec<_>>();
-        let ips = of(|word| word.contains(['.', ':', 'N']));
-        let (policy, families) = (of(|word| word.ends_with("Stack")), of(|word| word.starts_with("IPv")));
+        let words_where =
+            |predicate: fn(&&str) -> bool| spec_text.split_whitespace().filter(predicate).collect::<Vec<_>>();
+        let ips = words_where(|word| word.contains(['.', ':', 'N']));
+        let policy = words_where(|word| word.ends_with("Stack"));
+        let families = words_where(|word| word.starts_with("IPv"));
         json!({"spec": {"ipFamilyPolicy": policy.first(), "ipFamilies": families, "clusterIP": ips.first(), "clusterIPs": ips}})
     }
 
     #[test]
     fn families_derive_from_request_old_object_and_cluster() {
-        let check = |cluster: &[&str], old: Option<&str>, new: &str, expect: Result<&str, &str>| {
+        let check = |cluster: &[&str], old: Option<&str>, new: &str, expected: Result<&str, &str>| {
             let mut found = service(new);
             let errors = format!("{:?}", complete(cluster, &mut found, old.map(service).as_ref()));
-            match expect {
+            match expected {
                 Ok(spec_text) => assert_eq!((found, &*errors), (service(spec_text), "[]"), "{old:?} {new}"),
-                Err(part) => assert!(errors.contains(part), "{old:?} {new}: {errors}"),
+                Err(fragment) => assert!(errors.contains(fragment), "{old:?} {new}: {errors}"),
             }
         };
-        let (four, six, both) = (&["IPv4"], &["IPv6"], &["IPv4", "IPv6"]);
-        check(six, None, "", Ok("SingleStack IPv6"));
+
+        let ipv4 = &["IPv4"];
+        let ipv6 = &["IPv6"];
+        let both = &["IPv4", "IPv6"];
+
+        check(ipv6, None, "", Ok("SingleStack IPv6"));
         check(both, None, "", Ok("SingleStack IPv4"));
         check(both, None, "fd43::5", Ok("SingleStack IPv6 fd43::5"));
-        check(four, None, "PreferDualStack", Ok("PreferDualStack IPv4"));
+        check(ipv4, None, "PreferDualStack", Ok("PreferDualStack IPv4"));
         check(both, None, "PreferDualStack IPv6", Ok("PreferDualStack IPv6 IPv4"));
-        check(six, None, "None", Ok("RequireDualStack IPv6 IPv4 None"));
-        check(four, None, "RequireDualStack", Err("not configured for dual-stack"));
-        check(four, None, "IPv6", Err("not configured on this cluster"));
+        check(ipv6, None, "None", Ok("RequireDualStack IPv6 IPv4 None"));
+        check(ipv4, None, "RequireDualStack", Err("not configured for dual-stack"));
+        check(ipv4, None, "IPv6", Err("not configured on this cluster"));
         check(both, None, "IPv4 IPv6", Err("multiple IP families"));
         check(both, None, "PreferDualStack 10.43.0.5 10.43.0.6", Err("no more than one IP"));
-        let (single, dual) = ("SingleStack IPv4 10.43.0.5", "PreferDualStack IPv4 IPv6 10.43.0.5 fd43::5");
+
+        let single = "SingleStack IPv4 10.43.0.5";
+        let dual = "PreferDualStack IPv4 IPv6 10.43.0.5 fd43::5";
         check(both, Some(single), "PreferDualStack IPv4 10.43.0.5", Ok("PreferDualStack IPv4 IPv6 10.43.0.5"));
-        check(four, Some(single), "RequireDualStack IPv4 10.43.0.5", Err("not configured for dual-stack"));
+        check(ipv4, Some(single), "RequireDualStack IPv4 10.43.0.5", Err("not configured for dual-stack"));
         check(both, Some(dual), "SingleStack IPv4 IPv6 10.43.0.5 fd43::5", Ok(single));
         check(both, Some(dual), "10.43.0.5", Ok(dual));
         check(both, Some(dual), "10.43.0.5 fd43::6", Err("may not change"));
-        check(four, Some(dual), dual, Ok(dual));
+        check(ipv4, Some(dual), dual, Ok(dual));
     }
 }

@@ -55,24 +55,26 @@ mod tests {
 
     #[test]
     fn parses_endpoint_and_credentials() {
-        let check = |cluster: Value, user: Value, expect: Result<&str, &str>| {
+        let check = |cluster: Value, user: Value, expected: Result<&str, &str>| {
             let config = json!({
                 "clusters": [{"name": "hook", "cluster": cluster}], "users": [{"name": "us", "user": user}],
                 "contexts": [{"name": "c", "context": {"cluster": "hook", "user": "us"}}], "current-context": "c",
             });
             let found = parse(&config.to_string(), Path::new("/nowhere"));
-            match expect {
+
+            match expected {
                 Ok(url) => {
                     let endpoint = found.unwrap();
                     assert_eq!(format!("https://{}{}", endpoint.authority(), endpoint.path()), url);
                     assert_eq!(endpoint.credentials.token, user["token"].as_str().unwrap_or_default());
                 }
-                Err(part) => {
-                    let why = format!("{:#}", found.unwrap_err());
-                    assert!(why.contains(part), "{config}: {why}");
+                Err(fragment) => {
+                    let message = format!("{:#}", found.unwrap_err());
+                    assert!(message.contains(fragment), "{config}: {message}");
                 }
             }
         };
+
         let server = |server: &str| json!({"server": server, "certificate-authority-data": "eA=="});
         check(
             server("https://hook.example:8443/authorize"),

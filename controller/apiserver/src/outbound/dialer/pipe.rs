@@ -92,35 +92,39 @@ mod tests {
 
     #[tokio::test]
     async fn response_is_readable_after_half_close() {
-        let (ours, mut agent) = NodeStream::pair();
-        let mut connection = Pipe::of(ours);
-        connection.write_all(b"question").await.expect("the pipe takes it");
-        connection.shutdown().await.expect("one half ends");
+        let (stream, mut agent) = NodeStream::pair();
+        let mut connection = Pipe::of(stream);
+        connection.write_all(b"question").await.expect("the write succeeds");
+        connection.shutdown().await.expect("the write half closes");
+
         assert_eq!(agent.receive.recv().await, Some(data(b"question")));
         assert_eq!(agent.receive.recv().await.map(|frame| frame.channel), Some(channel::CLOSE));
+
         for part in [&b"ans"[..], b"wer"] {
             agent.send.send(data(part)).await.expect("the pipe stays open");
         }
+
         drop(agent);
-        let mut answered = String::new();
-        connection.read_to_string(&mut answered).await.expect("the response, then EOF");
-        assert_eq!(answered, "answer");
+        let mut response = String::new();
+        connection.read_to_string(&mut response).await.expect("the response, then EOF");
+        assert_eq!(response, "answer");
     }
 
     #[tokio::test]
     async fn unreachable_pod_returns_error_with_reason() {
-        let (ours, agent) = NodeStream::pair();
-        let refused = skiff_api::status::Status::internal_error("connection refused");
-        let word = Frame { channel: channel::ERROR, data: skiff_json::to_vec(&refused).expect("a status").into() };
-        agent.send.send(word).await.expect("the pipe listens");
-        let error = Pipe::of(ours).read_u8().await.expect_err("the connection fails");
+        let (stream, agent) = NodeStream::pair();
+        let status = skiff_api::status::Status::internal_error("connection refused");
+        let frame = Frame { channel: channel::ERROR, data: skiff_json::to_vec(&status).expect("a status").into() };
+        agent.send.send(frame).await.expect("the pipe is open");
+        let error = Pipe::of(stream).read_u8().await.expect_err("the connection fails");
+
         assert!(error.to_string().contains("connection refused"), "{error}");
     }
 
     #[tokio::test]
     async fn drop_closes_the_agent_stream() {
-        let (ours, mut agent) = NodeStream::pair();
-        drop(Pipe::of(ours));
+        let (stream, mut agent) = NodeStream::pair();
+        drop(Pipe::of(stream));
         assert_eq!(agent.receive.recv().await, None);
         agent.send.closed().await;
     }

@@ -71,56 +71,70 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reloads_files_named_by_kubeconfig() {
         let temporary = skiff_test_support::temp_dir("kubeconfig");
-        let folder = temporary.path().to_owned();
-        let (config, token) = (folder.join("config"), folder.join("token"));
+        let dir = temporary.path().to_owned();
+        let config = dir.join("config");
+        let token = dir.join("token");
         std::fs::write(&token, "one\n").unwrap();
         let text = json!({
             "clusters": [{"name": "c", "cluster": {"server": "https://hook.example"}}],
             "users": [{"name": "u", "user": {"tokenFile": "token"}}],
         });
+
         std::fs::write(&config, text.to_string()).unwrap();
-        let followed = ReloadingEndpoint::load(&config).unwrap();
-        let found = || followed.now().credentials.token.clone();
+        let endpoint = ReloadingEndpoint::load(&config).unwrap();
+        let current_token = || endpoint.now().credentials.token.clone();
         std::fs::write(&token, "two\n").unwrap();
-        assert_eq!(found(), "one", "it was looked at a moment ago");
+
+        assert_eq!(current_token(), "one", "the reload interval has not elapsed");
         tokio::time::advance(RELOAD_INTERVAL).await;
-        assert_eq!(found(), "two");
+        assert_eq!(current_token(), "two");
+
         std::fs::remove_file(&token).unwrap();
         tokio::time::advance(RELOAD_INTERVAL).await;
-        assert_eq!(found(), "two", "the previous value stays in use");
+        assert_eq!(current_token(), "two", "the previous value stays in use");
+
         std::fs::write(&token, "\n").unwrap();
         tokio::time::advance(RELOAD_INTERVAL).await;
-        assert_eq!(found(), "two", "and so it does while the file is being written");
+        assert_eq!(current_token(), "two", "an empty file keeps the previous value");
+
         std::fs::write(&token, "three\n").unwrap();
         tokio::time::advance(RELOAD_INTERVAL).await;
-        assert_eq!(found(), "three");
+        assert_eq!(current_token(), "three");
     }
 
     #[tokio::test(start_paused = true)]
     async fn new_certificate_waits_for_matching_key() {
         let temporary = skiff_test_support::temp_dir("kubeconfig-pair");
-        let folder = temporary.path().to_owned();
+        let dir = temporary.path().to_owned();
         let ca = skiff_identity::Ca::generate().unwrap();
         let pair = || ca.issue(&Subject::User { name: "us".into(), group: None }).unwrap();
-        let (old, new) = (pair(), pair());
-        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
+        let old = pair();
+        let new = pair();
+        let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).unwrap();
         let user = json!({"client-certificate": "certificate", "client-key": "key"});
         let clusters = json!([{"name": "c", "cluster": {"server": "https://hook.example"}}]);
+
         write("config", &json!({"clusters": clusters, "users": [{"name": "u", "user": user}]}).to_string());
         write("certificate", &old.certificate);
         write("key", &old.key);
-        let followed = ReloadingEndpoint::load(&folder.join("config")).unwrap();
+        let endpoint = ReloadingEndpoint::load(&dir.join("config")).unwrap();
         let mut found = Vec::new();
+
         for (name, text) in [("certificate", ""), ("certificate", &new.certificate), ("key", &new.key)] {
             write(name, text);
             tokio::time::advance(RELOAD_INTERVAL).await;
-            found.push(followed.now().credentials.clone());
+            found.push(endpoint.now().credentials.clone());
         }
-        let is = |pair: &CertPair| Credentials {
+
+        let credentials_of = |pair: &CertPair| Credentials {
             certificate: pair.certificate.clone().into(),
             key: pair.key.clone().into(),
             token: String::new(),
         };
-        assert!(found == [is(&old), is(&old), is(&new)], "the old pair stays in use until the new one is complete");
+
+        assert!(
+            found == [credentials_of(&old), credentials_of(&old), credentials_of(&new)],
+            "the old pair stays in use until the new one is complete"
+        );
     }
 }

@@ -130,6 +130,7 @@ mod tests {
                 },
             })
         };
+
         let pod = |name: &str, conditions: Value| json!({"addresses": ["10.0.0.1"], "conditions": conditions, "targetRef": {"kind": "Pod", "name": name}});
         let slices = [
             json!({
@@ -143,24 +144,30 @@ mod tests {
                 "endpoints": [{"addresses": ["192.0.2.7"], "conditions": {"ready": true}}],
             }),
         ];
-        let check = |kind: &str, port: &str, expect: Result<&[&str], &str>| {
+
+        let check = |kind: &str, port: &str, expected: Result<&[&str], &str>| {
             let found = backends(&service(kind), &slices, port);
-            let words = found.map_err(|status| status.message).map(|all| {
-                let word = |one: &Backend| match one {
+            let addresses = found.map_err(|status| status.message).map(|selected| {
+                let describe = |backend: &Backend| match backend {
                     Backend::Pod { namespace, name, port } => format!("{namespace}/{name}:{port}"),
                     Backend::Address { host, port } => format!("{host}:{port}"),
                 };
-                all.iter().map(word).collect::<Vec<_>>()
+                selected.iter().map(describe).collect::<Vec<_>>()
             });
-            match expect {
-                Ok(expect) => assert_eq!(
-                    words.as_deref(),
-                    Ok(&expect.iter().map(|e| e.to_string()).collect::<Vec<_>>()[..]),
+
+            match expected {
+                Ok(expected) => assert_eq!(
+                    addresses.as_deref(),
+                    Ok(&expected.iter().map(|e| e.to_string()).collect::<Vec<_>>()[..]),
                     "{kind} {port}"
                 ),
-                Err(part) => assert!(words.as_ref().is_err_and(|why| why.contains(part)), "{kind} {port}: {words:?}"),
+                Err(fragment) => assert!(
+                    addresses.as_ref().is_err_and(|message| message.contains(fragment)),
+                    "{kind} {port}: {addresses:?}"
+                ),
             }
         };
+
         check("ClusterIP", "http", Ok(&["shop/a:8080", "shop/c:8080"]));
         check("ClusterIP", "80", Ok(&["shop/a:8080", "shop/c:8080"]));
         check("NodePort", "443", Ok(&["192.0.2.7:8443"]));

@@ -125,6 +125,7 @@ mod tests {
             let (name, value) = line.split_once(": ").expect("a header is a name and a value");
             headers.append(name.parse::<HeaderName>().expect("a name"), value.parse().expect("a value"));
         }
+
         headers
     }
 
@@ -137,13 +138,14 @@ mod tests {
 
     #[test]
     fn filters_request_headers() {
-        let check = |from: &[&str], expect: &[&str]| {
-            let found = forwarded_headers(&headers(from), Some(IpAddr::from([192, 0, 2, 7])));
-            let mut expect: Vec<String> = expect.iter().map(|line| line.to_string()).collect();
-            expect.push("x-forwarded-for: 192.0.2.7".into());
-            expect.sort();
-            assert_eq!(lines(&found), expect, "{from:?}");
+        let check = |input: &[&str], expected: &[&str]| {
+            let found = forwarded_headers(&headers(input), Some(IpAddr::from([192, 0, 2, 7])));
+            let mut expected: Vec<String> = expected.iter().map(|line| line.to_string()).collect();
+            expected.push("x-forwarded-for: 192.0.2.7".into());
+            expected.sort();
+            assert_eq!(lines(&found), expected, "{input:?}");
         };
+
         check(&["accept: */*", "cookie: a=b"], &["accept: */*", "cookie: a=b"]);
         check(&["connection: close, x-mine", "x-mine: 1", "keep-alive: 5", "transfer-encoding: chunked"], &[]);
         check(&["authorization: Bearer secret", "proxy-authorization: Basic x", "expect: 100-continue"], &[]);
@@ -159,6 +161,7 @@ mod tests {
             &["sec-websocket-protocol: chat"],
         );
         check(&["sec-websocket-protocol: base64url.bearer.authorization.k8s.io.c2VjcmV0"], &[]);
+
         let chained =
             forwarded_headers(&headers(&["x-forwarded-for: 198.51.100.1"]), Some(IpAddr::from([192, 0, 2, 7])));
         assert_eq!(lines(&chained), ["x-forwarded-for: 198.51.100.1, 192.0.2.7"]);
@@ -166,17 +169,19 @@ mod tests {
 
     #[test]
     fn filters_response_headers() {
-        let check = |from: &[&str], is_upgraded: bool, expect: &[&str]| {
-            let mut found = headers(from);
+        let check = |input: &[&str], is_upgraded: bool, expected: &[&str]| {
+            let mut found = headers(input);
             filter_response_headers(&mut found, is_upgraded);
-            assert_eq!(lines(&found), expect, "{from:?}");
+            assert_eq!(lines(&found), expected, "{input:?}");
         };
+
         check(&["content-type: a/b", "connection: close", "transfer-encoding: chunked"], false, &["content-type: a/b"]);
         check(
             &["access-control-allow-origin: *", "access-control-allow-credentials: true", "vary: Origin"],
             false,
             &["vary: Origin"],
         );
+
         let switched = ["connection: upgrade", "upgrade: websocket", "sec-websocket-accept: x"];
         check(&switched, true, &["connection: Upgrade", "sec-websocket-accept: x", "upgrade: websocket"]);
         check(&switched, false, &["sec-websocket-accept: x"]);

@@ -77,14 +77,16 @@ mod tests {
     #[test]
     fn rewrites_only_backend_urls() {
         let links = LinkRewriter::new("/api/v1/namespaces/a/services/s/proxy/", "localhost:8001", "10.0.0.1:80");
-        let check = |address: &str, expect: &str| assert_eq!(links.rewrite_url(address), expect, "{address}");
+        let check = |address: &str, expected: &str| assert_eq!(links.rewrite_url(address), expected, "{address}");
         let proxy = |rest: &str| format!("/api/v1/namespaces/a/services/s/proxy{rest}");
+
         check("/", &proxy("/"));
         check("/login?next=/a#b", &proxy("/login?next=/a#b"));
         check("http://10.0.0.1:80/x/", &proxy("/x/"));
         check("//10.0.0.1:80/x", &proxy("/x"));
         check("http://localhost:8001/x", &format!("http://localhost:8001{}", proxy("/x")));
-        for same in [
+
+        for unchanged in [
             "next",
             "../up",
             "?page=2",
@@ -98,10 +100,11 @@ mod tests {
             &proxy("/already"),
             &proxy(""),
         ] {
-            check(same, same);
+            check(unchanged, unchanged);
         }
+
         check(&proxy("ed"), &proxy(&proxy("ed")));
-        let odd = LinkRewriter::new("/api/v1/namespaces/a/services/s\"><b>/proxy", "", "");
-        assert_eq!(odd.rewrite_url("/"), "/api/v1/namespaces/a/services/s%22%3E%3Cb%3E/proxy/");
+        let with_markup = LinkRewriter::new("/api/v1/namespaces/a/services/s\"><b>/proxy", "", "");
+        assert_eq!(with_markup.rewrite_url("/"), "/api/v1/namespaces/a/services/s%22%3E%3Cb%3E/proxy/");
     }
 }

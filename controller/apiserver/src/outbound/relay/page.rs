@@ -314,57 +314,61 @@ mod tests {
 
     #[test]
     fn links_change_and_nothing_else() {
-        let check = |page: &str, expect: &str| {
+        for (page, expected) in [
+            ("<a href=\"/x\">/x</a>", "<a href=\"/proxy/x\">/x</a>"),
+            ("<A  title='>' HREF = '/x' >", "<A  title='>' HREF = '/proxy/x' >"),
+            ("<img src=/x alt=/y><a href=y>", "<img src=/proxy/x alt=/y><a href=y>"),
+            ("<form method=post action=\"/a?b=c&amp;d\"/>", "<form method=post action=\"/proxy/a?b=c&amp;d\"/>"),
+            (
+                "<!doctype html><!-- <a href=\"/x\"> --><a href='/x'>",
+                "<!doctype html><!-- <a href=\"/x\"> --><a href='/proxy/x'>",
+            ),
+            (
+                "<script src='/x.js'>if (a<b) '<a href=\"/x\">'</script><a href='/y'>",
+                "<script src='/proxy/x.js'>if (a<b) '<a href=\"/x\">'</script><a href='/proxy/y'>",
+            ),
+            ("1 < 2 <p don't><a href='/x'", "1 < 2 <p don't><a href='/x'"),
+            ("<img alt=\"\"src=\"/x\">", "<img alt=\"\"src=\"/proxy/x\">"),
+            ("<a href=><a href=\"/x\">", "<a href=><a href=\"/proxy/x\">"),
+            ("", ""),
+        ] {
             // The output does not depend on chunk boundaries.
             for size in [1, 3, 7, page.len().max(1)] {
-                let mut coded = EncodedPage::new("", links()).expect("a coding");
-                let mut out = Vec::new();
-                for piece in page.as_bytes().chunks(size) {
-                    out.extend_from_slice(&coded.take(piece).expect("a piece"));
+                let mut rewriter = EncodedPage::new("", links()).expect("a coding");
+                let mut output = Vec::new();
+                for chunk in page.as_bytes().chunks(size) {
+                    output.extend_from_slice(&rewriter.take(chunk).expect("a piece"));
                 }
-                out.extend_from_slice(&coded.end().expect("the end"));
-                assert_eq!(String::from_utf8_lossy(&out), expect, "{page:?} in pieces of {size}");
+                output.extend_from_slice(&rewriter.end().expect("the end"));
+                assert_eq!(String::from_utf8_lossy(&output), expected, "{page:?} in chunks of {size}");
             }
-        };
-        check("<a href=\"/x\">/x</a>", "<a href=\"/proxy/x\">/x</a>");
-        check("<A  title='>' HREF = '/x' >", "<A  title='>' HREF = '/proxy/x' >");
-        check("<img src=/x alt=/y><a href=y>", "<img src=/proxy/x alt=/y><a href=y>");
-        check("<form method=post action=\"/a?b=c&amp;d\"/>", "<form method=post action=\"/proxy/a?b=c&amp;d\"/>");
-        check(
-            "<!doctype html><!-- <a href=\"/x\"> --><a href='/x'>",
-            "<!doctype html><!-- <a href=\"/x\"> --><a href='/proxy/x'>",
-        );
-        check(
-            "<script src='/x.js'>if (a<b) '<a href=\"/x\">'</script><a href='/y'>",
-            "<script src='/proxy/x.js'>if (a<b) '<a href=\"/x\">'</script><a href='/proxy/y'>",
-        );
-        check("1 < 2 <p don't><a href='/x'", "1 < 2 <p don't><a href='/x'");
-        check("<img alt=\"\"src=\"/x\">", "<img alt=\"\"src=\"/proxy/x\">");
-        check("<a href=><a href=\"/x\">", "<a href=><a href=\"/proxy/x\">");
-        check("", "");
+        }
     }
 
     #[test]
     fn a_compressed_page_stays_compressed() {
-        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
-        packed.write_all(b"<a href='/x'>").expect("memory");
-        let packed = packed.finish().expect("memory");
-        let mut coded = EncodedPage::new("gzip", links()).expect("a coding");
-        let mut out = Vec::new();
-        for piece in packed.chunks(5) {
-            out.extend_from_slice(&coded.take(piece).expect("a piece"));
+        let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
+        compressed.write_all(b"<a href='/x'>").expect("memory");
+        let compressed = compressed.finish().expect("memory");
+        let mut rewriter = EncodedPage::new("gzip", links()).expect("a coding");
+        let mut output = Vec::new();
+
+        for chunk in compressed.chunks(5) {
+            output.extend_from_slice(&rewriter.take(chunk).expect("a piece"));
         }
-        out.extend_from_slice(&coded.end().expect("the end"));
+
+        output.extend_from_slice(&rewriter.end().expect("the end"));
         let mut page = String::new();
-        Gunzip::new(&out[..]).read_to_string(&mut page).expect("gzip");
+        Gunzip::new(&output[..]).read_to_string(&mut page).expect("gzip");
+
         assert_eq!(page, "<a href='/proxy/x'>");
         assert!(EncodedPage::new("br", links()).is_none());
     }
 
     #[test]
     fn unterminated_tag_is_not_buffered_forever() {
-        let mut coded = EncodedPage::new("", links()).expect("a coding");
-        let long = format!("<a href='{}", "x".repeat(TAG_BYTES_MAX));
-        assert_eq!(coded.take(long.as_bytes()).expect("a piece"), long.as_bytes());
+        let mut rewriter = EncodedPage::new("", links()).expect("a coding");
+        let unterminated = format!("<a href='{}", "x".repeat(TAG_BYTES_MAX));
+        assert_eq!(rewriter.take(unterminated.as_bytes()).expect("a piece"), unterminated.as_bytes());
     }
 }

@@ -103,21 +103,27 @@ mod tests {
 
     #[test]
     fn errors_follow_document_order() {
-        let check = |body: &str, found: &[&str], expect: &[&str]| {
+        let check = |body: &str, found: &[&str], expected: &[&str]| {
             let found = found.iter().map(|p| (*p).to_owned()).collect();
-            assert_eq!(sort(body.as_bytes(), found), expect, "{body}");
+            assert_eq!(sort(body.as_bytes(), found), expected, "{body}");
         };
+
         let unknown = |path: &str| format!("unknown field {path:?}");
-        let twice = |path: &str| format!("duplicate field {path:?}");
-        let (b, c) = (unknown("a.b"), twice("c"));
+        let duplicate = |path: &str| format!("duplicate field {path:?}");
+        let b = unknown("a.b");
+        let c = duplicate("c");
+
         check(r#"{"a": {"b": 1}, "c": 1, "c": 2}"#, &[&c, &b], &[&b, &c]);
         check(r#"{"c": 1, "c": 2, "a": {"b": 1}}"#, &[&c, &b], &[&c, &b]);
+
         // An unknown field is reported once, without its content.
-        check(r#"{"a": {"b": 1, "b": 2}, "c": 1, "c": 1}"#, &[&twice("a.b"), &c, &b], &[&b, &c]);
-        check(r#"{"a": {"b": {"x": 1, "x": 2}}}"#, &[&twice("a.b.x"), &b], &[&b]);
-        check(r#"{"a": {"b": [{"x": 1, "x": 2}]}}"#, &[&twice("a.b[0].x"), &b], &[&b]);
+        check(r#"{"a": {"b": 1, "b": 2}, "c": 1, "c": 1}"#, &[&duplicate("a.b"), &c, &b], &[&b, &c]);
+        check(r#"{"a": {"b": {"x": 1, "x": 2}}}"#, &[&duplicate("a.b.x"), &b], &[&b]);
+        check(r#"{"a": {"b": [{"x": 1, "x": 2}]}}"#, &[&duplicate("a.b[0].x"), &b], &[&b]);
+
         // A name with the same prefix is a different field.
-        check(r#"{"a": {"bc": 1, "bc": 2, "b": 1}}"#, &[&twice("a.bc"), &b], &[&twice("a.bc"), &b]);
+        check(r#"{"a": {"bc": 1, "bc": 2, "b": 1}}"#, &[&duplicate("a.bc"), &b], &[&duplicate("a.bc"), &b]);
+
         // Errors of invalid JSON keep their order.
         check(r#"{"a""#, &[&c, &b], &[&c, &b]);
     }

@@ -252,13 +252,14 @@ mod tests {
 
     #[test]
     fn yaml_keys_convert_like_kubectl() {
-        let check = |text: &str, expect: &str| {
+        for (text, expected) in [
+            ("y: a\n\"n\": b\nOff: c\n", r#"{"true":"a","n":"b","false":"c"}"#),
+            ("80: a\nb: y\nc: {1.5: 0x10}\n", r#"{"80":"a","b":true,"c":{"1.5":16}}"#),
+            ("a: ~\nb: 07\nc: 1e3\nd: 2026-01-01\n", r#"{"a":null,"b":7,"c":1000.0,"d":"2026-01-01"}"#),
+        ] {
             let document = yaml(text.as_bytes()).unwrap();
-            assert_eq!(document.value.to_string(), expect, "{text}");
-        };
-        check("y: a\n\"n\": b\nOff: c\n", r#"{"true":"a","n":"b","false":"c"}"#);
-        check("80: a\nb: y\nc: {1.5: 0x10}\n", r#"{"80":"a","b":true,"c":{"1.5":16}}"#);
-        check("a: ~\nb: 07\nc: 1e3\nd: 2026-01-01\n", r#"{"a":null,"b":7,"c":1000.0,"d":"2026-01-01"}"#);
+            assert_eq!(document.value.to_string(), expected, "{text}");
+        }
     }
 
     #[test]
@@ -269,16 +270,19 @@ mod tests {
             ["duplicate field \"data.a\"", "duplicate field \"data\"", "duplicate field \"l[0].x\""]
         );
         assert_eq!(document.value["data"]["a"], "d");
+
         let document = yaml(b"a: 1\nb:\n  c: 1\n  c: 2\n").unwrap();
         assert_eq!(document.duplicates, ["line 4: key \"c\" already set in map"]);
         assert_eq!(document.value["b"]["c"], 2);
+
         let document = yaml(b"a: 1\nb:\n- {c: 1, c: 2}\n- d: x\n  d: [y]\n  e: 1\na: 3\nb: 4\n").unwrap();
-        let expect = ["line 3: key \"c\"", "line 5: key \"d\"", "line 7: key \"a\"", "line 8: key \"b\""];
-        assert_eq!(document.duplicates, expect.map(|words| format!("{words} already set in map")));
-        let all = yaml_problem(&document.duplicates[2..]);
-        let expect =
+        let expected = ["line 3: key \"c\"", "line 5: key \"d\"", "line 7: key \"a\"", "line 8: key \"b\""];
+        assert_eq!(document.duplicates, expected.map(|prefix| format!("{prefix} already set in map")));
+
+        let message = yaml_problem(&document.duplicates[2..]);
+        let expected =
             "yaml: unmarshal errors:\n  line 7: key \"a\" already set in map\n  line 8: key \"b\" already set in map";
-        assert_eq!(all, expect);
+        assert_eq!(message, expected);
     }
 
     /// This thread's CPU time, which is independent of machine load.
@@ -290,7 +294,7 @@ mod tests {
     /// Nested aliases and unbounded depth are rejected or parsed quickly.
     #[test]
     fn rejects_expansion_bombs() {
-        let laughs = |levels: usize| {
+        let nested_aliases = |levels: usize| {
             let mut text = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_string();
             for n in 1..levels {
                 let aliases = vec![format!("*a{}", n - 1); 10].join(",");
@@ -298,7 +302,8 @@ mod tests {
             }
             text
         };
-        let merged = |levels: usize| {
+
+        let nested_merges = |levels: usize| {
             let mut text = "a0: &a0 {k: v}\n".to_string();
             for n in 1..levels {
                 let before = n - 1;
@@ -306,24 +311,27 @@ mod tests {
             }
             text
         };
+
         let wide = format!("a: &a {:?}\nb: [{}]\n", "x".repeat(1 << 20), vec!["*a"; 200_000].join(","));
-        for (what, text) in [
-            ("aliases of aliases", laughs(12)),
-            ("merges of merges", merged(40)),
-            ("a long text, often", wide),
+        for (case, text) in [
+            ("aliases of aliases", nested_aliases(12)),
+            ("merges of merges", nested_merges(40)),
+            ("many aliases of a long string", wide),
             ("deep sequences", "[".repeat(500_000)),
             ("deep mappings", "{a: ".repeat(500_000)),
             ("deep blocks", "- ".repeat(500_000)),
             ("an alias of itself", "a: &a [*a]\n".to_string()),
         ] {
             let before = cpu_time();
-            assert!(yaml(text.as_bytes()).is_err(), "{what}");
+            assert!(yaml(text.as_bytes()).is_err(), "{case}");
             let took = cpu_time() - before;
-            assert!(took < std::time::Duration::from_secs(5), "{what}: {took:?}");
+            assert!(took < std::time::Duration::from_secs(5), "{case}: {took:?}");
         }
+
         // Realistic input: a few anchors, and a file of the maximum body size.
         let document = yaml(b"a: &a {x: 1}\nb: *a\nc: {<<: *a, z: 2}\n").unwrap();
         assert_eq!(document.value, skiff_json::json!({"a": {"x": 1}, "b": {"x": 1}, "c": {"x": 1, "z": 2}}));
+
         let text = "w".repeat(100);
         let large = (0..20_000).map(|n| format!("k{n}: [a, {{c: {text}}}]\n")).collect::<String>();
         assert_eq!(yaml(large.as_bytes()).unwrap().value.as_object().map(skiff_json::Map::len), Some(20_000));
@@ -332,10 +340,11 @@ mod tests {
     /// Many errors under long keys, where each error path would repeat the keys.
     #[test]
     fn many_errors_under_long_keys_are_cheap() {
-        let long = "k".repeat(10_000);
-        let mistakes = vec![r#""a":1,"a":1"#; 20_000].join(",");
-        let body = format!("{}{{{mistakes}}}{}", format!(r#"{{"{long}":"#).repeat(50), "}".repeat(50));
+        let long_key = "k".repeat(10_000);
+        let duplicates = vec![r#""a":1,"a":1"#; 20_000].join(",");
+        let body = format!("{}{{{duplicates}}}{}", format!(r#"{{"{long_key}":"#).repeat(50), "}".repeat(50));
         let document = json(body.as_bytes()).unwrap();
+
         assert_eq!(document.duplicates.len(), PROBLEMS_MAX);
     }
 

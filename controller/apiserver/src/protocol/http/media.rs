@@ -152,32 +152,40 @@ mod tests {
 
     #[test]
     fn picks_best_supported_format() {
-        let check = |accept: &str, shapes: Shapes, protobuf: bool, expect: Option<(Format, Shape)>| {
+        let check = |accept: &str, shapes: Shapes, protobuf: bool, expected: Option<(Format, Shape)>| {
             let found = negotiate(accept, Offers { shapes, protobuf });
-            assert_eq!(found.map(|w| (w.format, w.shape)), expect, "{accept}");
+            assert_eq!(found.map(|w| (w.format, w.shape)), expected, "{accept}");
         };
+
         use Format::*;
-        let (objects, plain, packed) = (Shapes::Objects, Some((Json, Shape::Plain)), Some((Protobuf, Shape::Plain)));
+        let objects = Shapes::Objects;
+        let plain = Some((Json, Shape::Plain));
+        let binary = Some((Protobuf, Shape::Plain));
+
         check("", objects, true, plain);
         check("*/*", objects, true, plain);
         check("application/yaml", objects, true, Some((Yaml, Shape::Plain)));
         check("text/plain;q=0.9, application/json;q=0.1", objects, true, plain);
+
         let table = Some((Json, Shape::Table { beta: false }));
         check("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", objects, true, table);
         check("application/json;as=Table;v=v9;g=meta.k8s.io,application/json", objects, true, plain);
         check("application/json;as=Table;v=v9;g=meta.k8s.io", objects, true, None);
+
         let v2 = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
         check(v2, Shapes::Discovery, true, Some((Json, Shape::Discovery { beta: false })));
         check(v2, objects, true, plain);
+
         // The header of typed clients, for kinds with and without protobuf support.
         let typed = "application/vnd.kubernetes.protobuf,application/json";
-        check(typed, objects, true, packed);
+        check(typed, objects, true, binary);
         check(typed, objects, false, plain);
         check("application/vnd.kubernetes.protobuf, */*", objects, false, plain);
         check("application/vnd.kubernetes.protobuf", objects, false, None);
-        check("application/vnd.kubernetes.protobuf;stream=watch", objects, true, packed);
-        check("application/vnd.kubernetes.protobuf;type=watch", objects, true, packed);
+        check("application/vnd.kubernetes.protobuf;stream=watch", objects, true, binary);
+        check("application/vnd.kubernetes.protobuf;type=watch", objects, true, binary);
         check("application/vnd.kubernetes.protobuf;stream=other,application/json", objects, true, plain);
+
         let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         check(metadata, objects, false, Some((Protobuf, Shape::Partial { list: true, beta: false })));
         check("application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1", objects, true, None);

@@ -265,39 +265,48 @@ mod tests {
 
     #[test]
     fn paths_become_requests() {
-        let check = |request: &str, expect: &str| {
+        for (request, expected) in [
+            ("GET /api/v1/pods", "list |v1||pods|||"),
+            ("GET /api/v1/namespaces/a/pods?watch=1", "watch |v1|a|pods|||"),
+            ("GET /api/v1/namespaces/a/pods?watch=false", "list |v1|a|pods|||"),
+            ("GET /api/v1/namespaces/a", "get |v1|a|namespaces|a||"),
+            ("PUT /api/v1/namespaces/a/finalize", "update |v1|a|namespaces|a|finalize|"),
+            ("GET /api/v1/namespaces", "list |v1||namespaces|||"),
+            ("POST /apis/apps/v1/namespaces/a/deployments", "create apps|v1|a|deployments|||"),
+            ("PATCH /apis/apps/v1/namespaces/a/deployments/d/scale", "patch apps|v1|a|deployments|d|scale|"),
+            ("DELETE /api/v1/namespaces/a/pods", "deletecollection |v1|a|pods|||"),
+            ("GET /api/v1/namespaces/a/services/s/proxy/x/y/", "get |v1|a|services|s|proxy|x/y/"),
+            ("OPTIONS /api/v1/namespaces/a/pods/p/proxy/", " |v1|a|pods|p|proxy|"),
+            ("POST /api/v1/namespaces/a/pods/https:p:1/proxy/x", "create |v1|a|pods|https:p:1|proxy|x"),
+            ("GET /apis/x.example.com/v1/namespaces/a/vms/v/console/1", "get x.example.com|v1|a|vms|v|console|1"),
+            ("GET /api/v1/nodes?fieldSelector=metadata.name%3Dn", "list |v1||nodes|n||"),
+            ("GET /api/v1/nodes?fieldSelector=spec.unschedulable!%3Dtrue,metadata.name%3D%3Dn", "list |v1||nodes|n||"),
+            ("DELETE /api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Dp", "deletecollection |v1|a|pods|||"),
+            ("GET /api/v1/watch/namespaces/a/secrets/x", "watch |v1|a|secrets|x||"),
+            ("GET /api/v1/namespaces/a/secrets/x?watch=1", "get |v1|a|secrets|x||"),
+            ("POST /api/v1/namespaces/a/secrets?watch=1", "create |v1|a|secrets|||"),
+            ("HEAD //api/v1//namespaces/a/secrets/x/", "get |v1|a|secrets|x||"),
+            ("GET /api/v1/namespaces/a%2Fsecrets%2Fx", "get |v1|a|secrets|x||"),
+            ("GET /healthz", "get ||||||"),
+            ("GET /apis/apps/v1", "get ||||||"),
+        ] {
             let (method, url) = request.split_once(' ').unwrap();
             let (path, query) = url.split_once('?').unwrap_or((url, ""));
-            let i = RequestInfo::parse(method, path, &Query::parse(query)).unwrap();
+            let info = RequestInfo::parse(method, path, &Query::parse(query)).unwrap();
             let found = format!(
                 "{} {}|{}|{}|{}|{}|{}|{}",
-                i.verb, i.group, i.version, i.namespace, i.resource, i.name, i.subresource, i.rest
+                info.verb,
+                info.group,
+                info.version,
+                info.namespace,
+                info.resource,
+                info.name,
+                info.subresource,
+                info.rest
             );
-            assert_eq!(found, expect, "{request}");
-        };
-        check("GET /api/v1/pods", "list |v1||pods|||");
-        check("GET /api/v1/namespaces/a/pods?watch=1", "watch |v1|a|pods|||");
-        check("GET /api/v1/namespaces/a/pods?watch=false", "list |v1|a|pods|||");
-        check("GET /api/v1/namespaces/a", "get |v1|a|namespaces|a||");
-        check("PUT /api/v1/namespaces/a/finalize", "update |v1|a|namespaces|a|finalize|");
-        check("GET /api/v1/namespaces", "list |v1||namespaces|||");
-        check("POST /apis/apps/v1/namespaces/a/deployments", "create apps|v1|a|deployments|||");
-        check("PATCH /apis/apps/v1/namespaces/a/deployments/d/scale", "patch apps|v1|a|deployments|d|scale|");
-        check("DELETE /api/v1/namespaces/a/pods", "deletecollection |v1|a|pods|||");
-        check("GET /api/v1/namespaces/a/services/s/proxy/x/y/", "get |v1|a|services|s|proxy|x/y/");
-        check("OPTIONS /api/v1/namespaces/a/pods/p/proxy/", " |v1|a|pods|p|proxy|");
-        check("POST /api/v1/namespaces/a/pods/https:p:1/proxy/x", "create |v1|a|pods|https:p:1|proxy|x");
-        check("GET /apis/x.example.com/v1/namespaces/a/vms/v/console/1", "get x.example.com|v1|a|vms|v|console|1");
-        check("GET /api/v1/nodes?fieldSelector=metadata.name%3Dn", "list |v1||nodes|n||");
-        check("GET /api/v1/nodes?fieldSelector=spec.unschedulable!%3Dtrue,metadata.name%3D%3Dn", "list |v1||nodes|n||");
-        check("DELETE /api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Dp", "deletecollection |v1|a|pods|||");
-        check("GET /api/v1/watch/namespaces/a/secrets/x", "watch |v1|a|secrets|x||");
-        check("GET /api/v1/namespaces/a/secrets/x?watch=1", "get |v1|a|secrets|x||");
-        check("POST /api/v1/namespaces/a/secrets?watch=1", "create |v1|a|secrets|||");
-        check("HEAD //api/v1//namespaces/a/secrets/x/", "get |v1|a|secrets|x||");
-        check("GET /api/v1/namespaces/a%2Fsecrets%2Fx", "get |v1|a|secrets|x||");
-        check("GET /healthz", "get ||||||");
-        check("GET /apis/apps/v1", "get ||||||");
+
+            assert_eq!(found, expected, "{request}");
+        }
     }
 
     #[test]
@@ -320,10 +329,12 @@ mod tests {
             let found = RequestInfo::parse(method, path, &Query::default()).map_err(|s| s.code());
             assert_eq!(found.err(), Some(code), "{request}");
         }
+
         let paths =
             [("//metrics", "/metrics"), ("/%6Detrics", "/metrics"), ("/", "/"), ("/openapi//v3/", "/openapi/v3/")];
-        for (path, expect) in paths {
-            assert_eq!(RequestInfo::parse("GET", path, &Query::default()).unwrap().path, expect);
+
+        for (path, expected) in paths {
+            assert_eq!(RequestInfo::parse("GET", path, &Query::default()).unwrap().path, expected);
         }
     }
 }

@@ -152,10 +152,11 @@ mod tests {
     #[test]
     fn an_event_is_a_message() {
         let mut pending = BytesMut::new();
-        let mut check = |piece: &'static str, framing: Framing, expect: &[&'static str]| {
-            let expect: Vec<Bytes> = expect.iter().map(|text| Bytes::from_static(text.as_bytes())).collect();
-            assert_eq!(messages(&mut pending, Bytes::from_static(piece.as_bytes()), framing), expect, "{piece:?}");
+        let mut check = |chunk: &'static str, framing: Framing, expected: &[&'static str]| {
+            let expected: Vec<Bytes> = expected.iter().map(|text| Bytes::from_static(text.as_bytes())).collect();
+            assert_eq!(messages(&mut pending, Bytes::from_static(chunk.as_bytes()), framing), expected, "{chunk:?}");
         };
+
         check("a\nb", Framing::Anywhere, &["a\nb"]);
         check("a\nb\nc", Framing::Line, &["a\n", "b\n"]);
         check("d\n", Framing::Line, &["cd\n"]);

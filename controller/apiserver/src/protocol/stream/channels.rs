@@ -63,21 +63,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages() {
+    fn each_protocol_encodes_and_decodes_its_messages() {
         let check = |protocol: &str, message: Message| {
             let channels = ChannelProtocol::of(protocol);
             assert_eq!(channels.encode(1, b"hi"), message, "{protocol:?}");
             assert_eq!(channels.decode(message), Some((1, Bytes::from_static(b"hi"))), "{protocol:?}");
         };
+
         for binary in ["", "channel.k8s.io", "v4.channel.k8s.io", "v5.channel.k8s.io"] {
             check(binary, Message::Binary(Bytes::from_static(b"\x01hi")));
         }
+
         for base64 in ["base64.channel.k8s.io", "v4.base64.channel.k8s.io"] {
             check(base64, Message::Text("1aGk=".into()));
             for bad in ["", "/aGk=", "1%%%"] {
                 assert_eq!(ChannelProtocol::of(base64).decode(Message::Text(bad.into())), None, "{bad:?}");
             }
         }
+
         assert_eq!(ChannelProtocol::of("").decode(Message::Binary(Bytes::new())), None);
         assert!(ChannelProtocol::of("v5.channel.k8s.io").closes && !ChannelProtocol::of("v4.channel.k8s.io").closes);
         assert!(

@@ -228,38 +228,46 @@ mod tests {
     /// A stalled former leader resumes with a stale list, and must not delete current objects.
     #[tokio::test]
     async fn former_leader_deletes_nothing() {
-        let (client, prefix) = (client().await, keys::prefix_of("sea.io", "boats"));
+        let client = client().await;
+        let prefix = keys::prefix_of("sea.io", "boats");
         let term = client.state.store.store().leadership().borrow().term;
+
         for is_served in [false, true] {
             if is_served {
-                client.state.store.kinds().change(|all| all.with(Kind::new("sea.io", "v1", "Boat")));
+                client.state.store.kinds().change(|registry| registry.with(Kind::new("sea.io", "v1", "Boat")));
             }
             let boat = Op::put(format!("{prefix}default/brig"), r#"{"metadata":{"name":"brig","uid":"1"}}"#);
             client.state.store.txn(Txn::of(boat)).await.expect("an object");
-            let refused = delete_objects(&client.fenced(term + 1), &read(&boats())).await;
-            assert!(refused.is_err_and(|status| status.message.contains("another leader")), "served: {is_served}");
+            let result = delete_objects(&client.fenced(term + 1), &read(&boats())).await;
+
+            assert!(result.is_err_and(|status| status.message.contains("another leader")), "served: {is_served}");
             assert_eq!(client.state.scan(&prefix).await.expect("a list").kvs.len(), 1, "served: {is_served}");
+
             if let Some(kind) = client.state.kinds().stored("sea.io", "boats") {
-                let refused = delete(&client, &kind, "default", "brig", Some("2".into())).await;
-                assert_eq!(refused.map_err(|status| status.code()), Err(409), "another one of the name");
+                let result = delete(&client, &kind, "default", "brig", Some("2".into())).await;
+                assert_eq!(result.map_err(|status| status.code()), Err(409), "a different object with the same name");
             }
+
             assert_eq!(delete_objects(&client.fenced(term), &read(&boats())).await.ok(), Some(0));
         }
     }
 
     #[tokio::test]
     async fn finalizer_removal_checks_uid() {
-        let (client, kind) = (client().await, super::super::kind().expect("a kind"));
-        let made = client.create(&kind, "", boats()).await.expect("a definition");
+        let client = client().await;
+        let kind = super::super::kind().expect("a kind");
+        let created = client.create(&kind, "", boats()).await.expect("a definition");
+
         // Its status keeps changing until it is served.
         let mut kinds = client.state.store.kinds().subscribe();
-        kinds.wait_for(|all| all.by_resource("sea.io", "v1", "boats").is_some()).await.expect("a registry");
-        let mut earlier = made.clone();
+        kinds.wait_for(|registry| registry.by_resource("sea.io", "v1", "boats").is_some()).await.expect("a registry");
+        let mut earlier = created.clone();
         meta::set(&mut earlier, "uid", "an earlier one");
-        for (definition, left) in [(earlier, 1), (made, 0)] {
-            remove_finalizer(&client, &read(&definition)).await.expect("nothing against it");
-            let now = client.get(&kind, "", "boats.sea.io").await.expect("the definition");
-            assert_eq!(meta::finalizers(&now).len(), left);
+
+        for (definition, remaining) in [(earlier, 1), (created, 0)] {
+            remove_finalizer(&client, &read(&definition)).await.expect("the removal succeeds");
+            let current = client.get(&kind, "", "boats.sea.io").await.expect("the definition");
+            assert_eq!(meta::finalizers(&current).len(), remaining);
         }
     }
 }

@@ -193,12 +193,13 @@ mod tests {
     /// A Service and its IPAddress are created between the two reads.
     #[tokio::test]
     async fn repair_spares_concurrently_created_service() {
-        let is_made = Cell::new(false);
-        let look = async |object: Value| Ok(if is_made.replace(true) { vec![object] } else { Vec::new() });
+        let is_created = Cell::new(false);
+        let list = async |object: Value| Ok(if is_created.replace(true) { vec![object] } else { Vec::new() });
         let service = json!({"metadata": {"name": "s"}, "spec": {"clusterIPs": ["10.0.0.1"]}});
         let address = allocation::address_of("10.0.0.1", &service);
-        let (addresses, services) = read(look(address), look(service)).await.unwrap();
-        let (_, left) = plan::mismatches(&services, &addresses, allocation::MANAGER);
-        assert_eq!(left, Vec::<String>::new());
+        let (addresses, services) = read(list(address), list(service)).await.unwrap();
+        let (_, leaked) = plan::mismatches(&services, &addresses, allocation::MANAGER);
+
+        assert_eq!(leaked, Vec::<String>::new());
     }
 }

@@ -93,31 +93,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn service_cidr_lifecycle() {
+    fn service_cidr_is_released_only_when_no_address_needs_it() {
         let now: Timestamp = "2026-01-02T03:04:15Z".parse().unwrap();
-        let range = |name: &str, cidr: &str, held: bool, ended: &str, ready: &str| {
+        let range = |name: &str, cidr: &str, has_finalizer: bool, deleted_second: &str, ready: &str| {
             let mut object = json!({"metadata": {"name": name}, "spec": {"cidrs": [cidr]}});
-            if held {
+            if has_finalizer {
                 object["metadata"]["finalizers"] = json!([FINALIZER]);
             }
-            if !ended.is_empty() {
-                object["metadata"]["deletionTimestamp"] = json!(format!("2026-01-02T03:04:{ended}Z"));
+
+            if !deleted_second.is_empty() {
+                object["metadata"]["deletionTimestamp"] = json!(format!("2026-01-02T03:04:{deleted_second}Z"));
             }
+
             if !ready.is_empty() {
                 let reason = if ready == "False" { "Terminating" } else { "" };
                 object["status"]["conditions"] = json!([{"type": "Ready", "status": ready, "reason": reason}]);
             }
+
             object
         };
-        let check = |object: &Value, others: &[Value], taken: &[&str], expect: &str| {
-            let taken: Vec<IpAddr> = taken.iter().map(|ip| ip.parse().unwrap()).collect();
-            let all: Vec<Value> = others.iter().chain([object]).cloned().collect();
-            let found = match step(object, &all, &taken, now) {
+
+        let check = |object: &Value, others: &[Value], allocated: &[&str], expected: &str| {
+            let allocated: Vec<IpAddr> = allocated.iter().map(|ip| ip.parse().unwrap()).collect();
+            let cidr_objects: Vec<Value> = others.iter().chain([object]).cloned().collect();
+            let found = match step(object, &cidr_objects, &allocated, now) {
                 Step::SetCondition(condition) => format!("say {}", condition["status"].as_str().unwrap()),
                 other => format!("{other:?}"),
             };
-            assert_eq!(found, expect, "{object} {others:?} {taken:?}");
+            assert_eq!(found, expected, "{object} {others:?} {allocated:?}");
         };
+
         let small = "10.9.0.0/28";
         check(&range("a", small, false, "", ""), &[], &[], "AddFinalizer");
         check(&range("a", small, true, "", ""), &[], &[], "say True");
@@ -127,20 +132,23 @@ mod tests {
         check(&range("a", small, true, "00", "False"), &[], &["10.8.0.1"], "RemoveFinalizer");
         check(&range("a", small, true, "10", "False"), &[], &[], "Wait");
         check(&range("a", small, false, "00", "False"), &[], &[], "Nothing");
+
         let larger = range("b", "10.9.0.0/16", true, "", "True");
         check(&range("a", small, true, "00", "True"), std::slice::from_ref(&larger), &["10.9.0.1"], "RemoveFinalizer");
-        let ends_too = range("b", "10.9.0.0/16", true, "01", "True");
-        check(&range("a", small, true, "00", "True"), &[ends_too], &["10.9.0.1"], "say False");
+
+        let also_terminating = range("b", "10.9.0.0/16", true, "01", "True");
+        check(&range("a", small, true, "00", "True"), &[also_terminating], &["10.9.0.1"], "say False");
     }
 
     #[test]
     fn finds_missing_and_leaked_addresses() {
         let service = |ip: &str| json!({"metadata": {"name": "s"}, "spec": {"clusterIPs": [ip]}});
-        let address = |ip: &str, by: &str| json!({"metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/managed-by": by}}});
+        let address = |ip: &str, manager: &str| json!({"metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/managed-by": manager}}});
         let services = [service("10.0.0.1"), service("10.0.0.2"), service("None"), json!({})];
         let addresses = [address("10.0.0.2", "us"), address("10.0.0.3", "us"), address("10.0.0.4", "them")];
-        let (missing, left) = mismatches(&services, &addresses, "us");
+        let (missing, leaked) = mismatches(&services, &addresses, "us");
+
         assert_eq!(missing.iter().map(|(ip, _)| ip.as_str()).collect::<Vec<_>>(), ["10.0.0.1"]);
-        assert_eq!(left, ["10.0.0.3"]);
+        assert_eq!(leaked, ["10.0.0.3"]);
     }
 }

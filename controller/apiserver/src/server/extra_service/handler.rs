@@ -128,15 +128,16 @@ mod tests {
 
     #[test]
     fn a_token_may_come_as_a_password() {
-        let check = |sent: &str, expect: &str| {
-            let mut headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_str(sent).unwrap())]);
+        for (authorization, expected) in [
+            ("Basic YW55OmEuYi5j", "Bearer a.b.c"),
+            ("basic OmE6Yg==", "Bearer a:b"),
+            ("Bearer x", "Bearer x"),
+            ("Basic ???", "Basic ???"),
+            ("Basic YW55", "Basic YW55"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_str(authorization).unwrap())]);
             convert_basic_to_bearer(&mut headers);
-            assert_eq!(headers[AUTHORIZATION], expect, "{sent}");
-        };
-        check("Basic YW55OmEuYi5j", "Bearer a.b.c");
-        check("basic OmE6Yg==", "Bearer a:b");
-        check("Bearer x", "Bearer x");
-        check("Basic ???", "Basic ???");
-        check("Basic YW55", "Basic YW55");
+            assert_eq!(headers[AUTHORIZATION], expected, "{authorization}");
+        }
     }
 }

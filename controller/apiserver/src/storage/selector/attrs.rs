@@ -89,26 +89,32 @@ mod tests {
             ("", "Secret", json!({"metadata": {}, "type": "Opaque", "data": {"metadata": "x", "type": "y"}})),
             ("", "ConfigMap", json!({"metadata": {"labels": {"a": ""}}, "data": {"labels": "x"}})),
         ];
+
         for (group, name, object) in objects {
-            let (kind, marks) = (kinds::by_kind(group, "v1", name).expect("a kind"), attrs(group, name, &object));
+            let kind = kinds::by_kind(group, "v1", name).expect("a kind");
+            let attributes = attrs(group, name, &object);
+
             for field in field_selector::of_kind(&kind) {
                 let value = field_selector::field_of(&kind, &object, field);
-                for (text, expect) in
+                for (text, expected) in
                     [(format!("{field}={}", value.replace(',', "\\,")), true), (format!("{field}=other"), false)]
                 {
                     // Field names of the other version belong to another kind.
                     let Ok(selector) = FieldSelector::parse(&kind, &text) else { continue };
-                    assert_eq!(marks.matches_fields(&selector), expect, "{name} {text} {marks:?}");
-                    assert_eq!(selector.matches(&kind, &object), expect, "{name} {text}");
+                    assert_eq!(attributes.matches_fields(&selector), expected, "{name} {text} {attributes:?}");
+                    assert_eq!(selector.matches(&kind, &object), expected, "{name} {text}");
                 }
             }
+
             for text in ["a=1", "a!=1", "a", "!a", "a in (1,2),b=2", "b notin (2)", "a="] {
                 let selector = LabelSelector::parse(text).expect("a selector");
-                let expect = selector.matches(object["metadata"]["labels"].as_object());
-                assert_eq!(marks.matches_labels(&selector), expect, "{name} {text} {marks:?}");
+                let expected = selector.matches(object["metadata"]["labels"].as_object());
+                assert_eq!(attributes.matches_labels(&selector), expected, "{name} {text} {attributes:?}");
             }
         }
-        let (kind, none) = (kinds::by_kind("", "v1", "ConfigMap").expect("a kind"), json!("no object").to_string());
-        assert_eq!(SelectorAttrs::of(&kind, none.as_bytes()), SelectorAttrs::default());
+
+        let kind = kinds::by_kind("", "v1", "ConfigMap").expect("a kind");
+        let not_an_object = json!("no object").to_string();
+        assert_eq!(SelectorAttrs::of(&kind, not_an_object.as_bytes()), SelectorAttrs::default());
     }
 }

@@ -267,6 +267,7 @@ mod tests {
     fn index_of(scopes: &[&str]) -> SelectorIndex {
         let mut index = SelectorIndex::default();
         assert!(scopes.iter().all(|scope| index.request(kinds::builtin(), scope)));
+
         let outdated = index.outdated(kinds::builtin());
         index.set_kinds(kinds::builtin(), &outdated);
         index
@@ -295,14 +296,16 @@ mod tests {
 
         fn check(&self, scope: &str, labels: &str, fields: &str) -> usize {
             let kind = kinds::stored("", "pods").unwrap();
-            let (labels, fields) =
-                (LabelSelector::parse(labels).unwrap(), FieldSelector::parse(&kind, fields).unwrap());
+            let labels = LabelSelector::parse(labels).unwrap();
+            let fields = FieldSelector::parse(&kind, fields).unwrap();
             let found = self.index.pick(&SelectorQuery { scope, labels: &labels, fields: &fields }).unwrap();
+
             let matches = |object: &Value| {
                 labels.matches(object["metadata"]["labels"].as_object()) && fields.matches(&kind, object)
             };
-            let all = self.objects.iter().filter(|(key, object)| key.starts_with(scope) && matches(object));
-            assert_eq!(found, all.map(|(key, _)| key.clone()).collect::<Vec<_>>(), "{scope} {labels} {fields:?}");
+            let matching = self.objects.iter().filter(|(key, object)| key.starts_with(scope) && matches(object));
+
+            assert_eq!(found, matching.map(|(key, _)| key.clone()).collect::<Vec<_>>(), "{scope} {labels} {fields:?}");
             found.len()
         }
     }
@@ -313,16 +316,18 @@ mod tests {
 
     #[test]
     fn index_matches_full_scan() {
-        let mut all = Checked::new();
+        let mut checked = Checked::new();
         let mut random = skiff_test_support::Random::new(7);
+
         for round in 0..2000 {
             let key = format!("core/pods/{}/p{}", ["a", "ab", "b"][random.below(3) as usize], random.below(40));
             match random.below(4) {
-                0 => all.remove(&key),
+                0 => checked.remove(&key),
                 _ => {
-                    let (app, tier) = (["web", "db", ""][random.below(3) as usize], format!("t{}", random.below(5)));
+                    let app = ["web", "db", ""][random.below(3) as usize];
+                    let tier = format!("t{}", random.below(5));
                     let labels = json!({"app": app, "tier": tier});
-                    all.put(
+                    checked.put(
                         &key,
                         pod(
                             labels,
@@ -332,9 +337,11 @@ mod tests {
                     );
                 }
             }
+
             if round % 50 > 0 {
                 continue;
             }
+
             for scope in ["core/pods/", "core/pods/a/", "core/pods/none/"] {
                 for (labels, fields) in [
                     ("app=web", ""),
@@ -349,41 +356,48 @@ mod tests {
                     ("app=nobody", ""),
                     ("", "status.phase=Running"),
                 ] {
-                    all.check(scope, labels, fields);
+                    checked.check(scope, labels, fields);
                 }
             }
         }
-        assert!(all.check("core/pods/", "app=web", "") > 0);
-        for key in all.objects.keys().cloned().collect::<Vec<_>>() {
-            all.remove(&key);
+
+        assert!(checked.check("core/pods/", "app=web", "") > 0);
+        for key in checked.objects.keys().cloned().collect::<Vec<_>>() {
+            checked.remove(&key);
         }
+
         let is_empty = |kind: &KindIndex| kind.entries.is_empty() && kind.keys_by_pair.is_empty();
-        assert!(all.index.kinds.values().all(is_empty), "deleted objects leave nothing in the index");
-        assert_eq!(all.index.interner.len(), 0);
+        assert!(checked.index.kinds.values().all(is_empty), "deleted objects leave nothing in the index");
+        assert_eq!(checked.index.interner.len(), 0);
     }
 
     #[test]
     fn separates_kinds_and_ignores_other_keys() {
-        let mut all = Checked::new();
-        all.put("core/pods/a/p", pod(json!({"app": "web"}), "n1", ""));
-        all.index.apply("core/services/a/p", Some(br#"{"metadata":{"labels":{"app":"web"}}}"#));
-        all.index.apply("core/nothing/a/p", Some(b"{}"));
-        all.index.apply("ranges", Some(b"7"));
-        assert_eq!(all.check("core/pods/", "app=web", ""), 1);
+        let mut checked = Checked::new();
+        checked.put("core/pods/a/p", pod(json!({"app": "web"}), "n1", ""));
+        checked.index.apply("core/services/a/p", Some(br#"{"metadata":{"labels":{"app":"web"}}}"#));
+        checked.index.apply("core/nothing/a/p", Some(b"{}"));
+        checked.index.apply("ranges", Some(b"7"));
+
+        assert_eq!(checked.check("core/pods/", "app=web", ""), 1);
     }
 
     #[test]
     fn unreadable_object_forces_full_scan() {
-        let (labels, fields) = (LabelSelector::parse("app=web").unwrap(), FieldSelector::default());
+        let labels = LabelSelector::parse("app=web").unwrap();
+        let fields = FieldSelector::default();
         let query = |scope| SelectorQuery { scope, labels: &labels, fields: &fields };
         let mut index = index_of(&["core/secrets/", "core/pods/"]);
         let pod = pod(json!({"app": "web"}), "n1", "").to_string();
+
         for key in ["core/secrets/a/s", "core/pods/a/p"] {
             index.apply(key, Some(pod.as_bytes()));
         }
+
         assert!(index.unreadable("core/secrets/a/s"));
         assert_eq!(index.pick(&query("core/secrets/")), None);
         assert_eq!(index.pick(&query("core/pods/")).map(|keys| keys.len()), Some(1));
+
         index.apply("core/secrets/a/s", Some(pod.as_bytes()));
         assert_eq!(index.pick(&query("core/secrets/")).map(|keys| keys.len()), Some(1));
     }

@@ -74,25 +74,30 @@ mod tests {
     #[test]
     fn keys_are_ordered() {
         let mut keys = KeySet::none();
-        let check = |keys: &KeySet, from: &str, expect: &str| {
+        let check = |keys: &KeySet, from: &str, expected: &str| {
             let found: Vec<_> = keys.since(from).map(|key| &**key).collect();
-            assert_eq!(found.join(" "), expect, "since {from:?}");
+            assert_eq!(found.join(" "), expected, "since {from:?}");
         };
+
         check(&keys, "", "");
         for key in ["b", "b"] {
             keys.insert(key.into());
         }
+
         check(&keys, "a", "b");
         check(&keys, "c", "");
         keys.remove("a");
+
         for key in ["c", "a"] {
             keys.insert(key.into());
         }
+
         check(&keys, "b", "b c");
-        for (key, left) in [("b", 2), ("a", 1), ("c", 0)] {
+        for (key, remaining) in [("b", 2), ("a", 1), ("c", 0)] {
             keys.remove(key);
-            assert_eq!(keys.len(), left);
+            assert_eq!(keys.len(), remaining);
         }
+
         keys.insert("d".into());
         keys.remove("d");
         assert!(keys.is_empty());

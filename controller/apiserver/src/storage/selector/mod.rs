@@ -75,12 +75,15 @@ mod tests {
         let store = ObjectStore::from(Store::in_memory().await);
         let cache = SelectorCache::default();
         let following = tokio::spawn(cache.clone().follow(store.clone()));
-        let (labels, fields) = (LabelSelector::parse("a=b").expect("a selector"), FieldSelector::default());
+        let labels = LabelSelector::parse("a=b").expect("a selector");
+        let fields = FieldSelector::default();
         let query = SelectorQuery { scope: "boats.example.com/boats/", labels: &labels, fields: &fields };
+
         let pick = async |kinds: &Arc<Registry>| {
             let picked = cache.pick(&store, kinds, &query, Consistency::Local).await;
             picked.map(|(keys, _)| keys.len())
         };
+
         let indexed = async || {
             let kinds = store.kinds().now();
             let wait = async {
@@ -91,6 +94,7 @@ mod tests {
             tokio::time::timeout(Duration::from_secs(120), wait).await.expect("the index is built");
             kinds
         };
+
         let boat = || Kind::new("boats.example.com", "v1", "Boat");
         let builtin = store.kinds().now();
         let key = format!("{}{}default/one", keys::ROOT, query.scope);
@@ -98,12 +102,15 @@ mod tests {
         store.txn(Txn { success: vec![put], ..Txn::default() }).await.expect("it is stored");
         store.kinds().change(|kinds| kinds.with(boat()));
         let before = store.kinds().now();
+
         assert_eq!(pick(&before).await, Some(1), "the first list builds the index");
+
         // A request whose kinds the index has not seen yet falls back to a scan.
         assert_eq!(pick(&Arc::new(builtin.with(boat()))).await, None);
         store.kinds().change(|_| builtin.with(boat()));
         assert_eq!(pick(&indexed().await).await, Some(1));
         assert_eq!(pick(&before).await, None, "a reader of the old data proceeds without the index");
+
         following.abort();
     }
 }

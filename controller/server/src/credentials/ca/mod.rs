@@ -107,24 +107,28 @@ mod tests {
     /// Rotation works when an operator's `ca.crt` has surrounding text or additional CAs.
     #[test]
     fn rotation_tolerates_extra_text_in_ca_file() {
-        let (ours, other) = (Ca::generate().unwrap(), Ca::generate().unwrap());
-        let (own, key) = (ours.certificate(), &ours.pair().key);
+        let cluster_ca = Ca::generate().unwrap();
+        let other = Ca::generate().unwrap();
+        let ca_pem = cluster_ca.certificate();
+        let key = &cluster_ca.pair().key;
+
         for text in [
-            own.to_owned(),
-            format!("\nIssued for the cluster by its operator\n\n{own}\n\n"),
-            format!("{own}{}", other.certificate()),
-            format!("{}\n{own}", other.certificate()),
+            ca_pem.to_owned(),
+            format!("\nIssued for the cluster by its operator\n\n{ca_pem}\n\n"),
+            format!("{ca_pem}{}", other.certificate()),
+            format!("{}\n{ca_pem}", other.certificate()),
         ] {
-            let current_key = Ca::load(CertPair { certificate: text.clone(), key: key.clone() }).unwrap();
-            let begun = rotation::begin(current_key.certificate()).unwrap();
+            let loaded_ca = Ca::load(CertPair { certificate: text.clone(), key: key.clone() }).unwrap();
+            let started = rotation::begin(loaded_ca.certificate()).unwrap();
             let server = Subject::Server { name: "s1".into(), names: Vec::new(), addresses: Vec::new() };
-            let mut step = begun.clone();
+            let mut step = started.clone();
             let mut key = key.clone();
+
             for next in [Some(Step::Issue), Some(Step::Finish), None] {
                 let (pair, ca) = state_after_step(&step, key).unwrap();
-                let shown = ca.issue(&server).unwrap().certificate;
+                let leaf = ca.issue(&server).unwrap().certificate;
                 assert_eq!(
-                    skiff_identity::trust_fingerprint(&pair.certificate, &shown),
+                    skiff_identity::trust_fingerprint(&pair.certificate, &leaf),
                     step.stance(),
                     "{:?} of {text}",
                     step.step
@@ -134,22 +138,25 @@ mod tests {
                     step = step.next(next).unwrap();
                 }
             }
+
             // An older version started the rotation with the entire file.
-            if current_key.hash().ok() == skiff_identity::hash(&text).ok() {
-                let begun = Rotation { old: text.clone(), ..begun };
-                let (pair, ca) = state_after_step(&begun, ours.pair().key.clone()).unwrap();
-                let shown = ca.issue(&server).unwrap().certificate;
-                assert_eq!(skiff_identity::trust_fingerprint(&pair.certificate, &shown), begun.stance(), "{text}");
+            if loaded_ca.hash().ok() == skiff_identity::hash(&text).ok() {
+                let started = Rotation { old: text.clone(), ..started };
+                let (pair, ca) = state_after_step(&started, cluster_ca.pair().key.clone()).unwrap();
+                let leaf = ca.issue(&server).unwrap().certificate;
+                assert_eq!(skiff_identity::trust_fingerprint(&pair.certificate, &leaf), started.stance(), "{text}");
             }
         }
     }
 
     #[test]
     fn rejects_step_with_key_of_another_ca() {
-        let (ours, other) = (Ca::generate().unwrap(), Ca::generate().unwrap());
-        let begun = rotation::begin(ours.certificate()).unwrap();
-        assert!(state_after_step(&begun, other.pair().key.clone()).is_err(), "the key belongs to no trusted CA");
-        let new = begun.new_key.clone().unwrap();
-        assert!(state_after_step(&begun, new).is_err(), "of the one that does not issue yet");
+        let cluster_ca = Ca::generate().unwrap();
+        let other = Ca::generate().unwrap();
+        let started = rotation::begin(cluster_ca.certificate()).unwrap();
+
+        assert!(state_after_step(&started, other.pair().key.clone()).is_err(), "the key belongs to no trusted CA");
+        let new_key = started.new_key.clone().unwrap();
+        assert!(state_after_step(&started, new_key).is_err(), "the key belongs to the CA that does not issue yet");
     }
 }

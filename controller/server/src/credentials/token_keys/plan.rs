@@ -39,6 +39,7 @@ mod tests {
     fn a_key_is_accepted_before_it_signs_and_after() {
         let first = KeyPlan::of(vec!["b".into(), "a".into()]);
         assert!(first.promoted("now".into()).is_none());
+
         let started = KeyPlan { next: Some("c".into()), ..first };
         assert_eq!(started.keys(), ["b", "c", "a"]);
         assert_eq!(started.promoted("now".into()).unwrap().keys(), ["c", "b", "a"]);

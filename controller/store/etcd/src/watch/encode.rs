@@ -165,11 +165,12 @@ mod tests {
     }
 
     fn batches(events: &[(EventKind, Revision)]) -> Vec<Arc<PublishedEvents>> {
-        let of = |(kind, revision): &(EventKind, Revision)| {
+        let publish = |(kind, revision): &(EventKind, Revision)| {
             let events = vec![event(*kind, *revision, 3)];
             Arc::new(PublishedEvents { revision: *revision, events, ..Default::default() })
         };
-        events.iter().map(of).collect()
+
+        events.iter().map(publish).collect()
     }
 
     fn decoded(parts: &[&[u8]]) -> WatchResponse {
@@ -178,28 +179,31 @@ mod tests {
 
     #[test]
     fn assembled_response_decodes_correctly() {
-        let news = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8)]);
-        let mut events = Events::new(&news);
+        let published = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8)]);
+        let mut events = Events::new(&published);
         let head = header(&ResponseHeader { cluster_id: 9, member_id: 1, revision: 8, raft_term: 2 });
-        let mut space = [0; 16];
-        let answer = decoded(&[&head, watch_id(-1, true, &mut space), events.of(ALL)]);
-        assert_eq!((answer.watch_id, answer.fragment, answer.header.unwrap().revision), (-1, true, 8));
-        assert_eq!(answer.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>(), [7, 8]);
-        assert!(answer.events.iter().all(|e| e.prev_kv.is_none()));
-        assert_eq!(watch_id(0, false, &mut space), b"");
-        let before = decoded(&[events.of(EventFilter { prev_kv: true, ..ALL })]);
-        assert!(before.events.iter().all(|e| e.prev_kv.as_ref().unwrap().value == "before"));
+        let mut buffer = [0; 16];
+        let response = decoded(&[&head, watch_id(-1, true, &mut buffer), events.of(ALL)]);
+
+        assert_eq!((response.watch_id, response.fragment, response.header.unwrap().revision), (-1, true, 8));
+        assert_eq!(response.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>(), [7, 8]);
+        assert!(response.events.iter().all(|e| e.prev_kv.is_none()));
+        assert_eq!(watch_id(0, false, &mut buffer), b"");
+
+        let with_previous = decoded(&[events.of(EventFilter { prev_kv: true, ..ALL })]);
+        assert!(with_previous.events.iter().all(|e| e.prev_kv.as_ref().unwrap().value == "before"));
     }
 
     #[test]
     fn filters_events_per_watch() {
-        let news = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8), (EventKind::Put, 9)]);
-        let mut events = Events::new(&news);
-        let mut check = |filter: EventFilter, expect: &[i64]| {
-            let answer = decoded(&[events.of(filter)]);
-            let revisions: Vec<_> = answer.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect();
-            assert_eq!(revisions, expect, "{filter:?}");
+        let published = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8), (EventKind::Put, 9)]);
+        let mut events = Events::new(&published);
+        let mut check = |filter: EventFilter, expected: &[i64]| {
+            let response = decoded(&[events.of(filter)]);
+            let revisions: Vec<_> = response.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect();
+            assert_eq!(revisions, expected, "{filter:?}");
         };
+
         check(ALL, &[7, 8, 9]);
         check(EventFilter { from: 7, ..ALL }, &[7, 8, 9]);
         check(EventFilter { from: 8, ..ALL }, &[8, 9]);
@@ -210,13 +214,14 @@ mod tests {
 
     #[test]
     fn fragments_large_responses_between_events() {
-        let check = |sizes: &[usize], expect: &[usize]| {
+        let check = |sizes: &[usize], expected: &[usize]| {
             let events = sizes.iter().map(|size| event(EventKind::Put, 5, *size)).collect();
             let batches = [Arc::new(PublishedEvents { revision: 5, events, ..Default::default() })];
             let parts = Events::new(&batches).parts_of(ALL, 120);
-            let shape: Vec<_> = parts.iter().map(|part| decoded(&[part]).events.len()).collect();
-            assert_eq!(shape, expect, "{sizes:?}");
+            let event_counts: Vec<_> = parts.iter().map(|part| decoded(&[part]).events.len()).collect();
+            assert_eq!(event_counts, expected, "{sizes:?}");
         };
+
         check(&[10, 10], &[2]);
         check(&[80, 80, 10], &[1, 2]);
         check(&[500, 10], &[1, 1]);

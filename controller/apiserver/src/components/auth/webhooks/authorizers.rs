@@ -141,32 +141,39 @@ mod tests {
 
     #[test]
     fn parses_authorizer_chain() {
-        let check = |authorizers: &str, expect: Result<&str, &str>| {
+        let check = |authorizers: &str, expected: Result<&str, &str>| {
             let text = format!(
                 "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthorizationConfiguration, authorizers: {authorizers}}}"
             );
             let found = parse(&text).map(|ordered| format!("{ordered:?}"));
-            match expect {
-                Ok(words) => assert_eq!(found.as_deref(), Ok(words), "{authorizers}"),
-                Err(part) => assert!(found.as_ref().is_err_and(|why| why.contains(part)), "{authorizers}: {found:?}"),
+
+            match expected {
+                Ok(chain) => assert_eq!(found.as_deref(), Ok(chain), "{authorizers}"),
+                Err(fragment) => {
+                    assert!(found.as_ref().is_err_and(|error| error.contains(fragment)), "{authorizers}: {found:?}")
+                }
             }
         };
+
         check("[{type: RBAC, name: roles}, {type: Node, name: nodes}]", Ok("[Rbac, Node]"));
         check("[]", Err("authorizers: Required value"));
         check("[{type: ABAC, name: a}]", Err("authorizers[0].type: Unsupported value: \"ABAC\""));
         check("[{type: RBAC, name: a}, {type: RBAC, name: a}]", Err("authorizers[1].name: Invalid value"));
         check("[{type: Webhook, name: a}]", Err("authorizers[0].webhook: Required value"));
-        let webhook = |more: &str| {
+
+        let webhook = |fields: &str| {
             format!(
-                "[{{type: Webhook, name: a, webhook: {{timeout: 3s, subjectAccessReviewVersion: v1, failurePolicy: Deny, {more}}}}}]"
+                "[{{type: Webhook, name: a, webhook: {{timeout: 3s, subjectAccessReviewVersion: v1, failurePolicy: Deny, {fields}}}}}]"
             )
         };
+
         let by_file = "connectionInfo: {type: KubeConfigFile, kubeConfigFile: /nowhere/at/all}";
         check(&webhook(by_file), Err("authorizers[0].webhook.connectionInfo.kubeConfigFile"));
         check(
             &webhook("connectionInfo: {type: InClusterConfig}"),
             Err("authorizers[0].webhook.connectionInfo.type: Unsupported value"),
         );
+
         let conditions = format!(
             "{by_file}, matchConditionSubjectAccessReviewVersion: v1, matchConditions: [{{expression: request.user}}]"
         );

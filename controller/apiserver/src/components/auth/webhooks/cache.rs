@@ -56,9 +56,11 @@ mod tests {
         let cache = TtlCache::default();
         cache.put("a", 1, Duration::from_secs(5));
         cache.put("b", 2, Duration::ZERO);
+
         assert_eq!((cache.get("a"), cache.get("b")), (Some(1), None));
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(cache.get("a"), None);
+
         (0..2 * ENTRIES_MAX).for_each(|n| cache.put(&n.to_string(), n, Duration::from_secs(5)));
         assert!(cache.0.lock().len() <= ENTRIES_MAX);
     }

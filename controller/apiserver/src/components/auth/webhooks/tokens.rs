@@ -103,16 +103,18 @@ mod tests {
 
     #[test]
     fn parses_token_review_response() {
-        let check = |status: Value, expect: Option<(&str, &str)>| {
+        for (status, expected) in [
+            (json!({"authenticated": true, "user": {"username": "ann"}}), Some(("ann", "ours"))),
+            (json!({"authenticated": true, "user": {"username": "ann"}, "audiences": ["x"]}), Some(("ann", "x"))),
+            (json!({"authenticated": true, "user": {}}), None),
+            (json!({"user": {"username": "ann"}}), None),
+        ] {
             let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "status": status});
             let found = parse_review(review.to_string().as_bytes(), &["ours".into()]).unwrap();
             let found = found.map(|(user, audiences)| (user.name, audiences.join(" ")));
-            assert_eq!(found, expect.map(|(name, of)| (name.to_owned(), of.to_owned())), "{status}");
-        };
-        check(json!({"authenticated": true, "user": {"username": "ann"}}), Some(("ann", "ours")));
-        check(json!({"authenticated": true, "user": {"username": "ann"}, "audiences": ["x"]}), Some(("ann", "x")));
-        check(json!({"authenticated": true, "user": {}}), None);
-        check(json!({"user": {"username": "ann"}}), None);
+            assert_eq!(found, expected.map(|(name, audience)| (name.to_owned(), audience.to_owned())), "{status}");
+        }
+
         assert!(parse_review(b"{}", &[]).is_err());
         assert!(parse_review(b"", &[]).is_err());
     }

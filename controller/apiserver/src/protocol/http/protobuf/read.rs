@@ -366,9 +366,10 @@ mod tests {
 
     #[test]
     fn bodies_become_json() {
-        let check = |body: Vec<u8>, expect: Value| assert_eq!(decode(&body), Ok(expect));
+        let check = |body: Vec<u8>, expected: Value| assert_eq!(decode(&body), Ok(expected));
         let metadata = field(1, &[field(1, b"web"), field(2, b""), field(8, b"")].concat());
         let replicas = field(2, &[0x08, 0x00, 0x28, 0x00]);
+
         check(
             body("apps/v1", "Deployment", &[metadata.clone(), replicas].concat()),
             json!({
@@ -376,6 +377,7 @@ mod tests {
                 "metadata": {"name": "web", "creationTimestamp": null}, "spec": {"replicas": 0},
             }),
         );
+
         let label = field(11, &[field(1, b"app"), field(2, b"web")].concat());
         let port = field(1, &[&field(2, b"TCP")[..], &[0x18, 80], &field(4, &[0x08, 1, 0x1a, 1, b'x'])].concat());
         check(
@@ -385,6 +387,7 @@ mod tests {
                 "spec": {"ports": [{"protocol": "TCP", "port": 80, "targetPort": "x"}]},
             }),
         );
+
         // A volume's source is inlined.
         let volume = field(2, &field(1, &[field(1, b"v"), field(2, &field(2, b""))].concat()));
         check(
@@ -400,24 +403,27 @@ mod tests {
     /// A number takes one byte on the wire, but a full `Value` once decoded.
     #[test]
     fn list_entries_stay_within_memory_reservation() {
-        let long = |number: u8, bytes: &[u8]| {
+        let long_field = |number: u8, bytes: &[u8]| {
             let len = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8 | 0x80, (bytes.len() >> 14) as u8];
             [&[number << 3 | 2], &len[..], bytes].concat()
         };
-        let check = |groups: usize, expect: Result<usize, DecodeError>| {
-            let context = long(14, &long(4, &vec![1; groups]));
+
+        let check = |groups: usize, expected: Result<usize, DecodeError>| {
+            let context = long_field(14, &long_field(4, &vec![1; groups]));
             let types = [field(1, b"v1"), field(2, b"Pod")].concat();
-            let found = decode(&[MAGIC, &field(1, &types), &long(2, &long(2, &context))].concat());
-            let list = |pod: Value| pod["spec"]["securityContext"]["supplementalGroups"].as_array().map_or(0, Vec::len);
-            assert_eq!(found.map(list), expect, "{groups}");
+            let found = decode(&[MAGIC, &field(1, &types), &long_field(2, &long_field(2, &context))].concat());
+            let group_count =
+                |pod: Value| pod["spec"]["securityContext"]["supplementalGroups"].as_array().map_or(0, Vec::len);
+            assert_eq!(found.map(group_count), expected, "{groups}");
         };
+
         check(1000, Ok(1000));
         check(60_000, Err(DecodeError::Entries));
     }
 
     #[test]
     fn rejects_malformed_bodies() {
-        let check = |body: &[u8], expect: DecodeError| assert_eq!(decode(body), Err(expect));
+        let check = |body: &[u8], expected: DecodeError| assert_eq!(decode(body), Err(expected));
         check(b"{}", DecodeError::Magic);
         check(&body("v1", "Pod", &[0x0a, 9]), DecodeError::Truncated);
         check(&body("v1", "Pod", &[0x08, 9]), DecodeError::Mismatch("metadata".into(), "text or a message"));

@@ -218,9 +218,10 @@ mod tests {
     fn every_row_is_read() {
         let fields = |line: &str| line.split_whitespace().count() - 1;
         let rows: Vec<&str> = TABLE.lines().filter(|l| !l.starts_with(['#', '@'])).collect();
-        let expect: usize = rows.iter().map(|row| fields(row)).sum();
+        let expected: usize = rows.iter().map(|row| fields(row)).sum();
         let found = TABLES.messages[..rows.len()].iter().map(|message| message.fields.len()).sum::<usize>();
-        assert_eq!(found, expect);
+
+        assert_eq!(found, expected);
     }
 
     #[test]
@@ -230,8 +231,10 @@ mod tests {
             Type::Message(source) => source,
             other => panic!("{other:?}"),
         });
+
         assert!(std::ptr::eq(volume.named("emptyDir").unwrap(), source.numbered(2).unwrap()));
         assert!(volume.named("").is_none() && volume.numbered(9).is_none());
+
         let list = of_kind("apps/v1", "DeploymentList").unwrap();
         assert_eq!(list.named("items").map(|field| (field.number, field.shape)), Some((2, Shape::List)));
         assert!(of_kind("example.com/v1", "Status").is_none() && common("Status").is_some());

@@ -104,6 +104,7 @@ mod tests {
             let a = (a + u32::from(*byte)) % 65521;
             (a, (b + a) % 65521)
         });
+
         assert_eq!((bytes.len(), b << 16 | a), (1423, 0xe3c6a7c2));
     }
 }

@@ -150,12 +150,14 @@ mod tests {
 
     #[test]
     fn frames_round_trip() {
-        let (mut deflater, mut inflater) = (Deflater::default(), Inflater::default());
+        let mut deflater = Deflater::default();
+        let mut inflater = Inflater::default();
         let headers = vec![("streamtype".to_string(), "data".to_string())];
+
         let mut check = |frame: Frame| {
             let bytes = encode(&frame, &mut deflater).unwrap();
             let (first, body) = bytes.split_first_chunk::<HEAD_BYTES>().unwrap();
-            let back = match head(first).unwrap() {
+            let decoded = match head(first).unwrap() {
                 Head::Data { stream, fin, len } => {
                     assert_eq!(len, body.len());
                     Frame::Data { stream, fin, data: body.to_vec().into() }
@@ -165,8 +167,10 @@ mod tests {
                     control(kind, fin, body, &mut inflater).unwrap()
                 }
             };
-            assert_eq!(back, frame);
+
+            assert_eq!(decoded, frame);
         };
+
         check(Frame::SynStream { stream: 1, fin: true, headers: headers.clone() });
         check(Frame::SynReply { stream: 1, headers });
         check(Frame::Data { stream: 3, fin: true, data: Bytes::from_static(b"hello") });

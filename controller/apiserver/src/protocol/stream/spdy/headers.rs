@@ -138,10 +138,12 @@ mod tests {
 
     #[test]
     fn blocks_round_trip() {
-        let (mut out, mut back) = (Deflater::default(), Inflater::default());
+        let mut deflater = Deflater::default();
+        let mut inflater = Inflater::default();
+
         for count in [0usize, 1, 3, 30] {
             let headers: Headers = (0..count).map(|i| (format!("name-{i}"), "v".repeat(i * 97))).collect();
-            assert_eq!(back.read(&out.write(&headers).unwrap()).unwrap(), headers);
+            assert_eq!(inflater.read(&deflater.write(&headers).unwrap()).unwrap(), headers);
         }
     }
 

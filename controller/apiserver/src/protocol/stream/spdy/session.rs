@@ -284,36 +284,42 @@ mod tests {
     #[tokio::test]
     async fn buffering_across_streams_is_bounded() {
         const STREAMS: u32 = 64;
-        const EACH: usize = 8 * CHUNK_BYTES_MAX;
-        let (ours, mut client) = duplex(CHUNK_BYTES_MAX);
-        let (reader, writer) = tokio::io::split(ours);
+        const STREAM_BYTES: usize = 8 * CHUNK_BYTES_MAX;
+        let (server, mut client) = duplex(CHUNK_BYTES_MAX);
+        let (reader, writer) = tokio::io::split(server);
         let mut session = Session::start(reader, writer);
-        let taken = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-        let count = taken.clone();
+        let sent_bytes = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+        let counter = sent_bytes.clone();
+
         let sending = tokio::spawn(async move {
             let mut deflater = Deflater::default();
             for n in 0..STREAMS {
                 let stream = 2 * n + 1;
                 let open = Frame::SynStream { stream, fin: false, headers: Headers::new() };
                 client.write_all(&frame::encode(&open, &mut deflater).unwrap()).await.unwrap();
-                let data = Frame::Data { stream, fin: true, data: vec![7; EACH].into() };
+                let data = Frame::Data { stream, fin: true, data: vec![7; STREAM_BYTES].into() };
                 let bytes = frame::encode(&data, &mut deflater).unwrap();
-                for piece in bytes.chunks(4096) {
-                    client.write_all(piece).await.unwrap();
-                    count.fetch_add(piece.len(), std::sync::atomic::Ordering::Relaxed);
+                for chunk in bytes.chunks(4096) {
+                    client.write_all(chunk).await.unwrap();
+                    counter.fetch_add(chunk.len(), std::sync::atomic::Ordering::Relaxed);
                 }
             }
             client
         });
+
         let mut streams = Vec::new();
+
         // The buffers are full when no more streams arrive.
         while let Ok(Some(stream)) = tokio::time::timeout(Duration::from_millis(300), session.accept()).await {
             streams.push(stream);
         }
-        let waiting = taken.load(std::sync::atomic::Ordering::Relaxed);
-        assert!(waiting <= BUFFERED_BYTES_MAX + 3 * CHUNK_BYTES_MAX, "{waiting} bytes were taken");
+
+        let buffered = sent_bytes.load(std::sync::atomic::Ordering::Relaxed);
+        assert!(buffered <= BUFFERED_BYTES_MAX + 3 * CHUNK_BYTES_MAX, "{buffered} bytes were buffered");
+
         // Read concurrently, because the order of data across streams is unspecified.
         let mut reading = tokio::task::JoinSet::new();
+
         while reading.len() < STREAMS as usize {
             let mut stream = match streams.pop() {
                 Some(stream) => stream,
@@ -327,8 +333,9 @@ mod tests {
                 received
             });
         }
+
         let received: usize = reading.join_all().await.into_iter().sum();
-        assert_eq!(received, STREAMS as usize * EACH);
+        assert_eq!(received, STREAMS as usize * STREAM_BYTES);
         drop(sending.await.unwrap());
     }
 }
