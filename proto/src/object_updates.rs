@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn updates_of_any_size_round_trip() {
-        let check = |sizes: &[usize], expect: usize| {
+        let check = |sizes: &[usize], expected: usize| {
             let object = |(n, size): (usize, &usize)| Object {
                 resource: "pods".into(),
                 name: n.to_string(),
@@ -109,20 +109,22 @@ mod tests {
                 ..Object::default()
             };
             let objects: Vec<Object> = sizes.iter().enumerate().map(object).collect();
-            let told: Vec<_> = objects.iter().map(|object| Arc::new(Encoded::from(object.clone()))).collect();
+            let encoded: Vec<_> = objects.iter().map(|object| Arc::new(Encoded::from(object.clone()))).collect();
             for complete in [false, true] {
-                let single = messages(7, &told, complete, false);
-                assert_eq!((single.len(), single[0].more, single[0].objects.len()), (1, false, told.len()));
-                let messages = messages(7, &told, complete, true);
-                assert_eq!(messages.len(), expect, "{sizes:?}");
-                let mut hearing = Reassembler::default();
+                let single = messages(7, &encoded, complete, false);
+                assert_eq!((single.len(), single[0].more, single[0].objects.len()), (1, false, encoded.len()));
+                let messages = messages(7, &encoded, complete, true);
+                assert_eq!(messages.len(), expected, "{sizes:?}");
+                let mut reassembler = Reassembler::default();
                 // Round-trip through the wire format, as a stream does.
-                let read = |message: Objects| Objects::decode(Bytes::from(message.encode_to_vec())).unwrap();
-                let mut heard: Vec<_> = messages.into_iter().map(|m| hearing.push(read(m)).unwrap()).collect();
-                assert_eq!(heard.pop(), Some(Some(ObjectUpdate { revision: 7, objects: objects.clone(), complete })));
-                assert!(heard.iter().all(Option::is_none), "nothing before it is complete");
+                let round_trip = |message: Objects| Objects::decode(Bytes::from(message.encode_to_vec())).unwrap();
+                let mut updates: Vec<_> =
+                    messages.into_iter().map(|m| reassembler.push(round_trip(m)).unwrap()).collect();
+                assert_eq!(updates.pop(), Some(Some(ObjectUpdate { revision: 7, objects: objects.clone(), complete })));
+                assert!(updates.iter().all(Option::is_none), "only the last message completes the update");
             }
         };
+
         check(&[], 1);
         check(&[10, 20], 1);
         check(&[CHUNK_BYTES, 20], 2);

@@ -73,16 +73,18 @@ mod tests {
         let temp = skiff_test_support::temp_dir("format");
         let dir = temp.path().join("dir");
         assert!(!check(&dir).unwrap() && !dir.exists());
+
         fs::create_dir(&dir).unwrap();
         // The leftover of a crash during an earlier attempt.
         fs::write(dir.join(UNFINISHED), "").unwrap();
         mark(&dir).unwrap();
         assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), "2\n");
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
-        for (text, expect) in [("3\n", "has format 3"), ("", "not hold"), ("0", "not hold"), ("two", "not hold")] {
+
+        for (text, expected) in [("3\n", "has format 3"), ("", "not hold"), ("0", "not hold"), ("two", "not hold")] {
             fs::write(dir.join(FILE), text).unwrap();
             let error = mark(&dir).unwrap_err().to_string();
-            assert!(error.contains(expect), "{error}");
+            assert!(error.contains(expected), "{error}");
             assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), text);
         }
     }

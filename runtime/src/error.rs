@@ -157,8 +157,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
-        let check = |value: &str, expect: bool| assert_eq!(check_name("id", value).is_ok(), expect, "{value}");
+    fn ids_must_be_short_path_components() {
+        let check = |value: &str, expected: bool| assert_eq!(check_name("id", value).is_ok(), expected, "{value}");
         check("web-0", true);
         check("7f0c9b1e-1111-2222-3333-444455556666", true);
         check("", false);

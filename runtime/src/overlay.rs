@@ -119,12 +119,9 @@ mod tests {
 
     #[test]
     fn deduplicates_layers() {
-        let check = |layers: &str, expect: &str| {
+        for (layers, expected) in [("abc", "abc"), ("abacb", "abc"), ("", "")] {
             let layers: Vec<String> = layers.chars().map(String::from).collect();
-            assert_eq!(distinct(&layers).concat(), expect);
-        };
-        check("abc", "abc");
-        check("abacb", "abc");
-        check("", "");
+            assert_eq!(distinct(&layers).concat(), expected);
+        }
     }
 }

@@ -115,15 +115,18 @@ mod tests {
             names.sort();
             names
         };
-        let one = ProcessDir::create_in(&parent, clear).unwrap();
-        assert_eq!(names(), [one.path()]);
-        assert!(one.try_exclusive().unwrap().is_some());
-        let two = ProcessDir::create_in(&parent, clear).unwrap();
+
+        let first = ProcessDir::create_in(&parent, clear).unwrap();
+        assert_eq!(names(), [first.path()]);
+        assert!(first.try_exclusive().unwrap().is_some());
+
+        let second = ProcessDir::create_in(&parent, clear).unwrap();
         assert_eq!(names().len(), 2);
-        assert!(one.try_exclusive().unwrap().is_none() && two.try_exclusive().unwrap().is_none());
-        drop(one);
-        assert_eq!(names(), [two.path()]);
-        assert!(two.try_exclusive().unwrap().is_some());
-        drop(two);
+        assert!(first.try_exclusive().unwrap().is_none() && second.try_exclusive().unwrap().is_none());
+
+        drop(first);
+        assert_eq!(names(), [second.path()]);
+        assert!(second.try_exclusive().unwrap().is_some());
+        drop(second);
     }
 }

@@ -49,10 +49,12 @@ mod tests {
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         let deep = base.join("a/b");
         dir(&deep).unwrap();
+
         assert_eq!((mode(&deep), mode(&base.join("a"))), (0o700, 0o700));
         fs::set_permissions(&deep, PermissionsExt::from_mode(0o2755)).unwrap();
         dir(&deep).unwrap();
         assert_eq!(mode(&deep), 0o700);
+
         let file = deep.join("f");
         fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).unwrap();

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_numbers() {
+    fn parses_signal_names_and_numbers() {
         let names = ["SIGQUIT", "quit", "3", "SIGRTMIN+3", "RTMAX-1"];
         assert_eq!(names.map(signal_number), [3, 3, 3, 37, 63].map(Some));
         assert_eq!(["SIGCLD", "SIGIOT", "SIGPOLL", "RTMIN"].map(signal_number), [17, 6, 29, 34].map(Some));

@@ -377,15 +377,18 @@ mod tests {
         symlink("../../../up", dir.join("root/etc/rel")).unwrap();
         symlink("loop", dir.join("root/loop")).unwrap();
         let root = fs::File::open(dir.join("root")).unwrap();
-        let check = |path: &str, kind: EntryKind, expect: &str| {
+
+        let check = |path: &str, kind: EntryKind, expected: &str| {
             create_in_root(root.as_raw_fd(), Path::new(path), kind).unwrap();
-            assert!(dir.join("root").join(expect).exists(), "{path} should make {expect}");
+            assert!(dir.join("root").join(expected).exists(), "{path} should create {expected}");
         };
+
         check("/a/b/c", EntryKind::Dir, "a/b/c");
         check("a/b/file", EntryKind::File, "a/b/file");
         check("/abs/x", EntryKind::Dir, "outside/x");
         check("/etc/rel", EntryKind::File, "up");
         check("../../etc/../y", EntryKind::Dir, "y");
+
         assert!(create_in_root(root.as_raw_fd(), Path::new("/loop/x"), EntryKind::Dir).is_err());
     }
 

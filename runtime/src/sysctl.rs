@@ -66,30 +66,34 @@ mod tests {
 
     #[test]
     fn allows_only_parameters_of_private_namespaces() {
-        let check = |name: &str, host: (bool, bool), expect: Option<&str>| {
-            assert_eq!(file(name, host.0, host.1).ok(), expect.map(PathBuf::from), "{name}");
+        let check = |name: &str, host: (bool, bool), expected: Option<&str>| {
+            assert_eq!(file(name, host.0, host.1).ok(), expected.map(PathBuf::from), "{name}");
         };
-        let own = (false, false);
-        check("net.ipv4.ip_forward", own, Some("/proc/sys/net/ipv4/ip_forward"));
-        check("net/ipv4/ip_forward", own, Some("/proc/sys/net/ipv4/ip_forward"));
-        check("net.ipv4.conf.eth0/100.rp_filter", own, Some("/proc/sys/net/ipv4/conf/eth0.100/rp_filter"));
-        check("net/ipv4/conf/eth0.100/rp_filter", own, Some("/proc/sys/net/ipv4/conf/eth0.100/rp_filter"));
-        check("kernel.shmmax", own, Some("/proc/sys/kernel/shmmax"));
-        check("kernel.sem", own, Some("/proc/sys/kernel/sem"));
-        check("fs.mqueue.msg_max", own, Some("/proc/sys/fs/mqueue/msg_max"));
+
+        let private = (false, false);
+        check("net.ipv4.ip_forward", private, Some("/proc/sys/net/ipv4/ip_forward"));
+        check("net/ipv4/ip_forward", private, Some("/proc/sys/net/ipv4/ip_forward"));
+        check("net.ipv4.conf.eth0/100.rp_filter", private, Some("/proc/sys/net/ipv4/conf/eth0.100/rp_filter"));
+        check("net/ipv4/conf/eth0.100/rp_filter", private, Some("/proc/sys/net/ipv4/conf/eth0.100/rp_filter"));
+        check("kernel.shmmax", private, Some("/proc/sys/kernel/shmmax"));
+        check("kernel.sem", private, Some("/proc/sys/kernel/sem"));
+        check("fs.mqueue.msg_max", private, Some("/proc/sys/fs/mqueue/msg_max"));
+
         for name in
             ["kernel.printk_ratelimit_burst", "kernel.core_pattern", "vm.overcommit_memory", "fs.file-max", "net", ""]
         {
-            check(name, own, None);
+            check(name, private, None);
         }
+
         for name in
             ["net.//.kernel.core_pattern", "net/../kernel/core_pattern", "net..x", "kernel.shm/../x", "net.x\0y"]
         {
             let path = file(name, false, false).ok();
             assert!(path.as_ref().is_none_or(|path| !path.to_string_lossy().contains("..")), "{name}: {path:?}");
         }
-        check("net.//.kernel.core_pattern", own, None);
-        check("net/../kernel/core_pattern", own, None);
+
+        check("net.//.kernel.core_pattern", private, None);
+        check("net/../kernel/core_pattern", private, None);
         check("net.ipv4.ip_forward", (true, false), None);
         check("kernel.shmmax", (true, false), Some("/proc/sys/kernel/shmmax"));
         check("kernel.shmmax", (false, true), None);

@@ -51,20 +51,22 @@ mod tests {
     fn decodes_utf8_and_utf16_with_or_without_bom() {
         let text = "a: Grüße 😀\r\n";
         for saved in [text.to_owned(), format!("\u{feff}{text}")] {
-            let wide = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-            for bytes in [saved.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+            for bytes in [saved.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
                 assert_eq!(decode(&bytes).unwrap(), text, "{bytes:?}");
             }
         }
+
         assert_eq!(decode(b"").unwrap(), "");
     }
 
     #[test]
     fn names_the_cause_for_other_encodings() {
-        let check = |bytes: &[u8], expect: &str| {
+        let check = |bytes: &[u8], expected: &str| {
             let message = decode(bytes).unwrap_err().to_string();
-            assert!(message.contains(expect) && message.ends_with("as UTF-8"), "{message}");
+            assert!(message.contains(expected) && message.ends_with("as UTF-8"), "{message}");
         };
+
         check(b"a\nGr\xfc\xdfe", "line 2 is not UTF-8");
         check(b"\xff\xfe\0\0a\0\0\0", "UTF-32");
         check(b"\xff\xfea\0b", "not valid UTF-16");

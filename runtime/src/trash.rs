@@ -120,21 +120,27 @@ mod tests {
     async fn backlog_is_bounded_and_leftovers_are_deleted() {
         let temp = skiff_test_support::temp_dir("trash");
         let dir = temp.path().join("dir");
-        let (trash, tree) = (Trash::new(dir.join("trash")), dir.join("tree"));
+        let trash = Trash::new(dir.join("trash"));
+        let tree = dir.join("tree");
         let waiting = || fs::read_dir(dir.join("trash")).unwrap().count();
+
         let discard = || {
             fs::create_dir_all(&tree).unwrap();
             trash.discard(&tree).unwrap();
             assert!(!tree.exists());
         };
+
         fs::create_dir_all(dir.join("trash/left/over")).unwrap();
         discard();
         assert_eq!(waiting(), 1, "not started");
+
         trash.start().unwrap();
         (0..BACKLOG_MAX + 2).for_each(|_| discard());
         assert_eq!(waiting(), BACKLOG_MAX as usize);
+
         trash.emptied().await;
         assert_eq!(waiting(), 0);
+
         trash.discard(&tree).unwrap();
         fs::write(&tree, "a file").unwrap();
         assert_eq!(trash.discard(&tree).unwrap_err().kind(), io::ErrorKind::NotADirectory);

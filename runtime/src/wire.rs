@@ -190,6 +190,7 @@ mod tests {
             assert!(decoder.take::<Request>().unwrap().is_none(), "after {index} bytes");
             decoder.bytes.push(*byte);
         }
+
         assert!(matches!(decoder.take::<Request>().unwrap(), Some(Request::Signal { signal: 15, .. })));
         decoder.bytes.extend_from_slice(&u32::MAX.to_be_bytes());
         assert!(decoder.take::<Request>().is_err());
@@ -202,6 +203,7 @@ mod tests {
         send(left.as_raw_fd(), &encode(&Reply::Done).unwrap(), &[file.as_raw_fd()]).unwrap();
         let mut decoder = Decoder::default();
         decoder.receive(right.as_raw_fd()).unwrap();
+
         assert!(matches!(decoder.take::<Reply>().unwrap(), Some(Reply::Done)));
         assert_eq!(decoder.fds.len(), 1);
     }

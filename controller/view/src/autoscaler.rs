@@ -48,13 +48,15 @@ mod tests {
             spec["scaleTargetRef"] = json!({"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"});
             spec["maxReplicas"] = 3.into();
             let object = json!({"apiVersion": version, "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a", "namespace": "d"}, "spec": spec});
-            let (mut view, key) = (View::default(), Key::new("d", "a"));
+            let mut view = View::default();
+            let key = Key::new("d", "a");
             let resource = Resource::new("autoscaling", "v2", "horizontalpodautoscalers");
             view.apply(&resource, &key, Some(object.to_string().as_bytes())).unwrap();
             let metrics = view.autoscalers.get(&key).unwrap().spec.metrics.clone().unwrap_or_default();
             let target = metrics.first().and_then(|metric| metric.resource.as_ref()).unwrap();
             assert_eq!(target.target.average_utilization, Some(70), "{version}");
         };
+
         check("autoscaling/v1", json!({"targetCPUUtilizationPercentage": 70}));
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 70}}});
         check("autoscaling/v2", json!({"metrics": [cpu]}));

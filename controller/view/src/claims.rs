@@ -251,10 +251,10 @@ mod tests {
 
     fn view(objects: &[(&str, &str, Value)]) -> View {
         let mut view = View::default();
-        for (plural, name, rest) in objects {
+        for (plural, name, fields) in objects {
             let group = if *plural == "storageclasses" { "storage.k8s.io" } else { "" };
             let namespace = if *plural == "persistentvolumeclaims" { "d" } else { "" };
-            let mut object = rest.clone();
+            let mut object = fields.clone();
             object["metadata"]["name"] = (*name).into();
             object["metadata"]["uid"] = (*name).into();
             let key = Key::new(namespace, *name);
@@ -263,19 +263,20 @@ mod tests {
         view
     }
 
-    fn asks(rest: Value) -> Value {
+    fn claim_with_spec(fields: Value) -> Value {
         let mut spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "5Gi"}}});
-        rest.as_object().unwrap().iter().for_each(|(field, value)| spec[field] = value.clone());
+        fields.as_object().unwrap().iter().for_each(|(field, value)| spec[field] = value.clone());
         json!({"spec": spec})
     }
 
     #[test]
     fn prefers_smallest_matching_volume() {
-        let volume = |size: &str, rest: Value| {
+        let volume = |size: &str, fields: Value| {
             let mut spec = json!({"accessModes": ["ReadWriteOnce", "ReadOnlyMany"], "capacity": {"storage": size}});
-            rest.as_object().unwrap().iter().for_each(|(field, value)| spec[field] = value.clone());
+            fields.as_object().unwrap().iter().for_each(|(field, value)| spec[field] = value.clone());
             json!({"metadata": {"labels": {"size": size}}, "spec": spec, "status": {"phase": "Available"}})
         };
+
         let volumes = [
             ("persistentvolumes", "small", volume("1Gi", json!({}))),
             ("persistentvolumes", "large", volume("50Gi", json!({}))),
@@ -289,27 +290,30 @@ mod tests {
                 volume("5Gi", json!({"claimRef": {"namespace": "d", "name": "other", "uid": "x"}})),
             ),
         ];
-        let check = |name: &str, spec: Value, expect: &str| {
-            let view = view(&[&volumes[..], &[("persistentvolumeclaims", name, asks(spec.clone()))]].concat());
+
+        for (name, spec, expected) in [
+            ("c", json!({}), "right large"),
+            ("mine", json!({}), "kept right large"),
+            ("other", json!({}), "right large"),
+            ("c", json!({"storageClassName": "fast"}), "fast"),
+            ("c", json!({"volumeMode": "Block"}), "block"),
+            ("c", json!({"accessModes": ["ReadWriteMany"]}), ""),
+            ("c", json!({"selector": {"matchLabels": {"size": "50Gi"}}}), "large"),
+        ] {
+            let view =
+                view(&[&volumes[..], &[("persistentvolumeclaims", name, claim_with_spec(spec.clone()))]].concat());
             let key = Key::new("d", name);
             let found = view.volumes_for(&key, view.persistent_volume_claims.get(&key).unwrap());
             let names: Vec<_> = found.iter().filter_map(|volume| volume.metadata.name.as_deref()).collect();
-            assert_eq!(names.join(" "), expect, "{name} {spec}");
-        };
-        check("c", json!({}), "right large");
-        check("mine", json!({}), "kept right large");
-        check("other", json!({}), "right large");
-        check("c", json!({"storageClassName": "fast"}), "fast");
-        check("c", json!({"volumeMode": "Block"}), "block");
-        check("c", json!({"accessModes": ["ReadWriteMany"]}), "");
-        check("c", json!({"selector": {"matchLabels": {"size": "50Gi"}}}), "large");
+            assert_eq!(names.join(" "), expected, "{name} {spec}");
+        }
     }
 
     #[test]
     fn derives_claim_state() {
         let class = |mode: &str| json!({"provisioner": "p", "volumeBindingMode": mode});
         let reference = |uid: &str| json!({"spec": {"claimRef": {"namespace": "d", "name": "c", "uid": uid}}});
-        let check = |claim: Value, expect: &str| {
+        let check = |claim: Value, expected: &str| {
             let view = view(&[
                 ("storageclasses", "later", class("WaitForFirstConsumer")),
                 ("storageclasses", "now", class("Immediate")),
@@ -323,14 +327,15 @@ mod tests {
                 ClaimState::WaitsForPod(_) => "waits for a pod",
                 ClaimState::Unbound => "unbound",
             };
-            assert_eq!(found, expect, "{claim}");
+            assert_eq!(found, expected, "{claim}");
         };
-        check(asks(json!({"storageClassName": "later"})), "waits for a pod");
-        check(asks(json!({"storageClassName": "now"})), "unbound");
-        check(asks(json!({"storageClassName": "none"})), "unbound");
-        check(asks(json!({"volumeName": "mine"})), "bound");
-        check(asks(json!({"volumeName": "theirs"})), "unbound");
-        check(asks(json!({"volumeName": "gone"})), "unbound");
+
+        check(claim_with_spec(json!({"storageClassName": "later"})), "waits for a pod");
+        check(claim_with_spec(json!({"storageClassName": "now"})), "unbound");
+        check(claim_with_spec(json!({"storageClassName": "none"})), "unbound");
+        check(claim_with_spec(json!({"volumeName": "mine"})), "bound");
+        check(claim_with_spec(json!({"volumeName": "theirs"})), "unbound");
+        check(claim_with_spec(json!({"volumeName": "gone"})), "unbound");
         check(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), "missing");
     }
 }

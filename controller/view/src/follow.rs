@@ -78,7 +78,7 @@ mod tests {
     use crate::shared::SharedView;
     use tokio::sync::broadcast::error::TryRecvError;
 
-    fn map(name: &str, json: Option<&str>) -> FeedEvent {
+    fn config_map_event(name: &str, json: Option<&str>) -> FeedEvent {
         let json = json.map(|json| json.as_bytes().to_vec());
         FeedEvent::Object { resource: Resource::new("", "v1", "configmaps"), key: Key::new("d", name), json }
     }
@@ -87,38 +87,49 @@ mod tests {
     #[tokio::test]
     async fn batch_is_atomic_and_published_before_its_changes() {
         let (shared, publisher, notification) = SharedView::new();
-        let (publisher, mut notification) = (Arc::new(publisher), notification.subscribe());
+        let publisher = Arc::new(publisher);
+        let mut notification = notification.subscribe();
         let object = Some(r#"{"metadata": {"uid": "u"}}"#);
         let script = [
-            (vec![FeedEvent::Reset, map("a", object), map("b", object), FeedEvent::Reached(5)], "a b", "everything"),
-            (vec![map("c", object), map("a", None), FeedEvent::Reached(7)], "b c", "c a"),
+            (
+                vec![
+                    FeedEvent::Reset,
+                    config_map_event("a", object),
+                    config_map_event("b", object),
+                    FeedEvent::Reached(5),
+                ],
+                "a b",
+                "everything",
+            ),
+            (vec![config_map_event("c", object), config_map_event("a", None), FeedEvent::Reached(7)], "b c", "c a"),
             (vec![FeedEvent::Reached(8)], "b c", ""),
             // An incomplete batch is never visible.
-            (vec![map("x", object)], "b c", ""),
-            (vec![map("b", Some("7")), FeedEvent::Reached(9)], "b c", "b"),
-            (vec![FeedEvent::Reset, map("d", object), FeedEvent::Reached(9)], "d", "everything"),
+            (vec![config_map_event("x", object)], "b c", ""),
+            (vec![config_map_event("b", Some("7")), FeedEvent::Reached(9)], "b c", "b"),
+            (vec![FeedEvent::Reset, config_map_event("d", object), FeedEvent::Reached(9)], "d", "everything"),
         ];
-        for (feed, names, told) in script {
-            let line = format!("{feed:?}");
+
+        for (feed, expected_names, expected_changes) in script {
+            let label = format!("{feed:?}");
             let before = shared.read();
-            let held = before.revision;
+            let revision_before = before.revision;
             follow(futures_util::stream::iter(feed), publisher.clone(), |_, work| {
                 work();
                 true
             })
             .await;
-            assert_eq!(before.revision, held, "a held view does not change");
+            assert_eq!(before.revision, revision_before, "a held view does not change");
             let view = shared.read();
-            let are: Vec<_> = view.config_maps.iter().map(|(k, _)| k.name.as_str()).collect();
-            assert_eq!(are.join(" "), names, "{line}");
-            assert_eq!(*shared.revision.borrow(), view.revision, "{line}");
-            let heard = match notification.try_recv() {
+            let visible_names: Vec<_> = view.config_maps.iter().map(|(k, _)| k.name.as_str()).collect();
+            assert_eq!(visible_names.join(" "), expected_names, "{label}");
+            assert_eq!(*shared.revision.borrow(), view.revision, "{label}");
+            let changes = match notification.try_recv() {
                 Ok(Changes::Everything) => "everything".into(),
                 Ok(Changes::These(list)) => list.iter().map(|c| c.key.name.as_str()).collect::<Vec<_>>().join(" "),
                 Err(TryRecvError::Empty) => String::new(),
                 Err(e) => panic!("{e}"),
             };
-            assert_eq!(heard, told, "{line}");
+            assert_eq!(changes, expected_changes, "{label}");
         }
     }
 }

@@ -67,16 +67,18 @@ mod tests {
     #[test]
     fn finds_values_by_key() {
         let mut index = Index::default();
-        for (by, value) in [("b", 2), ("a", 1), ("b", 1), ("c", 1), ("b", 2), ("", 5)] {
-            index.insert(by, value);
+        for (key, value) in [("b", 2), ("a", 1), ("b", 1), ("c", 1), ("b", 2), ("", 5)] {
+            index.insert(key, value);
         }
+
         let before = index.clone();
         index.remove("b", &2);
         index.remove("b", &7);
         index.remove("x", &1);
-        let check = |index: &Index<i32>, by: &str, expect: &[i32]| {
-            assert_eq!(index.find(by).copied().collect::<Vec<_>>(), expect, "{by:?}");
+        let check = |index: &Index<i32>, key: &str, expected: &[i32]| {
+            assert_eq!(index.find(key).copied().collect::<Vec<_>>(), expected, "{key:?}");
         };
+
         check(&before, "b", &[1, 2]);
         check(&index, "b", &[1]);
         check(&index, "a", &[1]);

@@ -85,13 +85,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_else_changes() {
-        let check = |json: &str, expect: Option<&str>| {
-            let left = without_metadata_fields(json.as_bytes(), &["managedFields", "x"])
+    fn removes_only_the_listed_metadata_fields() {
+        let check = |json: &str, expected: Option<&str>| {
+            let stripped = without_metadata_fields(json.as_bytes(), &["managedFields", "x"])
                 .ok()
                 .map(|json| String::from_utf8(json.to_vec()).unwrap());
-            assert_eq!(left.as_deref(), expect, "{json}");
+            assert_eq!(stripped.as_deref(), expected, "{json}");
         };
+
         check(
             r#"{"metadata":{"managedFields":[{"a":1}],"name":"n","x":null},"n":1e400}"#,
             Some(r#"{"metadata":{"name":"n"},"n":1e400}"#),

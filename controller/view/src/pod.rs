@@ -387,19 +387,17 @@ mod tests {
 
     #[test]
     fn pending_resize_counts_as_the_larger_amount() {
-        let check = |requested: &str, has: &str, reason: &str, expect: &str| {
+        for (requested, allocated, reason, expected) in
+            [("2", "1", "", "2"), ("1", "2", "", "2"), ("9", "1", "Deferred", "9"), ("9", "1", "Infeasible", "1")]
+        {
             let mut pod: PodJson = skiff_json::from_value(json!({
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]},
                 "status": {"conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
-                    "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}}))
+                    "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": allocated}}]}}))
             .unwrap();
             apply_pending_resize(&mut pod.spec, &pod.status);
             let resources = pod.spec.containers[0].resources.as_ref().unwrap();
-            assert_eq!(resources.requests.as_ref().unwrap()["cpu"].0, expect, "{requested} {has} {reason}");
-        };
-        check("2", "1", "", "2");
-        check("1", "2", "", "2");
-        check("9", "1", "Deferred", "9");
-        check("9", "1", "Infeasible", "1");
+            assert_eq!(resources.requests.as_ref().unwrap()["cpu"].0, expected, "{requested} {allocated} {reason}");
+        }
     }
 }

@@ -54,12 +54,15 @@ mod tests {
     #[test]
     fn interns_equal_values_and_drops_unused_ones() {
         let pool = Pool::<str>::default();
-        let (one, other) = (pool.intern("a"), pool.intern("a".to_owned()));
-        assert!(Arc::ptr_eq(&one, &other));
+        let first = pool.intern("a");
+        let second = pool.intern("a".to_owned());
+
+        assert!(Arc::ptr_eq(&first, &second));
         for n in 0..10 * SWEEP_MIN {
             pool.intern(n.to_string());
         }
+
         assert!(pool.0.lock().interned.len() <= 2 * SWEEP_MIN);
-        assert!(Arc::ptr_eq(&one, &pool.intern("a")));
+        assert!(Arc::ptr_eq(&first, &pool.intern("a")));
     }
 }

@@ -179,6 +179,7 @@ mod tests {
         let new = json!({"metadata": {"name": "e"}, "regarding": {"name": "x"}, "note": "m", "deprecatedCount": 2, "reason": "r"});
         let mut object = core.clone();
         to_new(&mut object);
+
         assert_eq!(object, new);
         to_core(&mut object);
         assert_eq!(object, core);

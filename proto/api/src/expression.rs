@@ -138,14 +138,15 @@ mod tests {
     fn evaluates_expressions() {
         let claims =
             json!({"sub": "ann", "roles": ["a", "b"], "email": "ann@example.com", "deep": {"x": 1}, "none": null});
-        let check = |text: &str, result_type: ResultType, expect: Result<Value, &str>| {
+        let check = |text: &str, result_type: ResultType, expected: Result<Value, &str>| {
             let found = Expression::compile(text, ExpressionInput::Claims, result_type)
-                .and_then(|compile| compile.value(&claims));
-            match expect {
+                .and_then(|expression| expression.value(&claims));
+            match expected {
                 Ok(value) => assert_eq!(found, Ok(value), "{text}"),
                 Err(part) => assert!(found.as_ref().is_err_and(|reason| reason.0.contains(part)), "{text}: {found:?}"),
             }
         };
+
         check("'x:' + claims.sub", ResultType::String, Ok(json!("x:ann")));
         check("claims.roles.map(r, 'team-' + r)", ResultType::Strings, Ok(json!(["team-a", "team-b"])));
         check("claims.?none.orValue('')", ResultType::Strings, Ok(Value::Null));
@@ -159,15 +160,17 @@ mod tests {
 
     #[test]
     fn users_and_requests_have_their_fields() {
-        let check = |input_kind: ExpressionInput, text: &str, input: Value, expect: Option<bool>| {
+        let check = |input_kind: ExpressionInput, text: &str, input: Value, expected: Option<bool>| {
             let found =
-                Expression::compile(text, input_kind, ResultType::Bool).and_then(|compile| compile.value(&input));
-            assert_eq!(found.ok(), expect.map(Value::Bool), "{text}");
+                Expression::compile(text, input_kind, ResultType::Bool).and_then(|expression| expression.value(&input));
+            assert_eq!(found.ok(), expected.map(Value::Bool), "{text}");
         };
+
         let user = json!({"username": "system:x", "uid": "", "groups": [], "extra": {}});
         check(ExpressionInput::User, "!user.username.startsWith('system:')", user.clone(), Some(false));
         check(ExpressionInput::User, "user.groups.all(g, !g.startsWith('system:'))", user.clone(), Some(true));
         check(ExpressionInput::User, "user.name == ''", user, None);
+
         let request =
             json!({"user": "ann", "groups": ["devs"], "resourceAttributes": {"namespace": "shop", "verb": "get"}});
         let text = "has(request.resourceAttributes) && request.resourceAttributes.namespace == 'shop' && 'devs' in request.groups";
@@ -177,13 +180,14 @@ mod tests {
 
     #[test]
     fn detects_referenced_claims() {
-        let check = |text: &str, claim: &str, expect: bool| {
-            let compile = Expression::compile(text, ExpressionInput::Claims, ResultType::Strings).unwrap();
-            assert_eq!(compile.uses_claim(claim), expect, "{text}");
-        };
-        check("claims.email", "email", true);
-        check("claims.?email.orValue('')", "email", true);
-        check("claims.email_verified ? claims.sub : ''", "email", false);
-        check("claims.email_verified ? claims.sub : ''", "email_verified", true);
+        for (text, claim, expected) in [
+            ("claims.email", "email", true),
+            ("claims.?email.orValue('')", "email", true),
+            ("claims.email_verified ? claims.sub : ''", "email", false),
+            ("claims.email_verified ? claims.sub : ''", "email_verified", true),
+        ] {
+            let expression = Expression::compile(text, ExpressionInput::Claims, ResultType::Strings).unwrap();
+            assert_eq!(expression.uses_claim(claim), expected, "{text}");
+        }
     }
 }

@@ -162,10 +162,10 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn matching() {
+    fn selectors_match_pod_fields() {
         let pods = kinds::by_resource("", "v1", "pods").expect("pods");
         let pod = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"hostNetwork": true}, "status": {"phase": "Running"}});
-        for (text, expect) in [
+        for (text, expected) in [
             ("", true),
             ("metadata.name=a", true),
             ("metadata.name==a", true),
@@ -176,7 +176,7 @@ mod tests {
             ("metadata.name=a\\,b", false),
         ] {
             let selector = FieldSelector::parse(&pods, text).expect(text);
-            assert_eq!(selector.matches(&pods, &pod), expect, "{text}");
+            assert_eq!(selector.matches(&pods, &pod), expected, "{text}");
         }
     }
 
@@ -186,11 +186,13 @@ mod tests {
         let new =
             json!({"deprecatedSource": {"component": "a"}, "reportingController": "r", "regarding": {"name": "x"}});
         let plain = json!({"reportingController": "r", "regarding": {"name": "x"}});
-        let check = |group: &str, event: &Value, text: &str, expect: bool| {
+
+        let check = |group: &str, event: &Value, text: &str, expected: bool| {
             let kind = kinds::by_resource(group, "v1", "events").expect("events");
             let selector = FieldSelector::parse(&kind, text).expect(text);
-            assert_eq!(selector.matches(&kind, event), expect, "{group} {text} {event}");
+            assert_eq!(selector.matches(&kind, event), expected, "{group} {text} {event}");
         };
+
         for event in [&core, &new] {
             check("", event, "source=a", true);
             check("", event, "source=r", false);
@@ -198,13 +200,14 @@ mod tests {
             check("events.k8s.io", event, "reportingController=r,regarding.name=x", true);
             check("events.k8s.io", event, "reportingController=a", false);
         }
+
         check("", &plain, "source=r", true);
         check("", &plain, "reportingComponent=r", true);
     }
 
     #[test]
     fn rejects_invalid_selectors() {
-        for (plural, text, expect) in [
+        for (plural, text, expected) in [
             ("pods", "metadata.name", "invalid selector: 'metadata.name'; can't understand 'metadata.name'"),
             ("pods", "spec.x=1", "field label not supported: spec.x"),
             ("pods", "=a", "field label not supported: "),
@@ -215,7 +218,7 @@ mod tests {
             ),
         ] {
             let kind = kinds::by_resource("", "v1", plural).expect(plural);
-            assert_eq!(FieldSelector::parse(&kind, text).expect_err(text).message, expect);
+            assert_eq!(FieldSelector::parse(&kind, text).expect_err(text).message, expected);
         }
     }
 }

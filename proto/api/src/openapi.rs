@@ -390,14 +390,15 @@ mod tests {
             let (def, field) = key.rsplit_once('.').expect("TYPE.FIELD");
             let field = Schema::by_name(def).and_then(|d| d.field(field));
             let is_text = |shape: &Shape| matches!(shape, Shape::String);
-            let fits = match field.map(|f| &f.shape) {
+            let holds_strings = match field.map(|f| &f.shape) {
                 Some(Shape::List(list)) => is_text(&list.item),
                 Some(shape) => is_text(shape),
                 None => false,
             };
-            assert!(fits, "{key}");
+            assert!(holds_strings, "{key}");
             assert!(values.split(' ').is_sorted() && !values.split(' ').any(str::is_empty), "{key}: {values}");
         }
+
         let pods = openapi_v3("v1", kinds::builtin());
         let properties = &pods["components"]["schemas"]["io.k8s.api.core.v1.PodSpec"]["properties"];
         assert_eq!(properties["restartPolicy"]["enum"], json!(["Always", "Never", "OnFailure"]));
@@ -406,20 +407,23 @@ mod tests {
     /// `kubectl explain` has a text for every type and field of every kind.
     #[test]
     fn every_field_has_a_description() {
-        let (words, kinds) = (descriptions(), kinds::builtin());
-        let more = ["meta.v1.Status", "meta.v1.DeleteOptions", "meta.v1.ListMeta"];
-        let mut wanted: Vec<&TypeDef> = kinds.served().iter().filter_map(|kind| built_in(kind)).collect();
-        wanted.extend(more.iter().filter_map(|name| Schema::by_name(name)));
-        let (mut seen, mut missing) = (BTreeSet::new(), Vec::new());
-        while let Some(def) = wanted.pop() {
+        let documented = descriptions();
+        let kinds = kinds::builtin();
+        let meta_types = ["meta.v1.Status", "meta.v1.DeleteOptions", "meta.v1.ListMeta"];
+        let mut pending: Vec<&TypeDef> = kinds.served().iter().filter_map(|kind| built_in(kind)).collect();
+        pending.extend(meta_types.iter().filter_map(|name| Schema::by_name(name)));
+        let mut seen = BTreeSet::new();
+        let mut missing = Vec::new();
+        while let Some(def) = pending.pop() {
             if !seen.insert(def.name.to_string()) {
                 continue;
             }
             let fields = def.fields.iter().map(|field| format!("{}.{}", def.name, field.name));
-            let all = std::iter::once(def.name.to_string()).chain(fields);
-            missing.extend(all.filter(|key| !words.contains_key(key.as_str())));
-            def.fields.iter().for_each(|field| collect_references(&field.shape, &mut wanted));
+            let keys = std::iter::once(def.name.to_string()).chain(fields);
+            missing.extend(keys.filter(|key| !documented.contains_key(key.as_str())));
+            def.fields.iter().for_each(|field| collect_references(&field.shape, &mut pending));
         }
+
         assert!(seen.len() > 450, "{} types", seen.len());
         assert!(missing.is_empty(), "{missing:?}");
     }

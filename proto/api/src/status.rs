@@ -292,13 +292,15 @@ mod tests {
     use crate::field_error::FieldError;
 
     #[test]
-    fn messages() {
+    fn errors_have_upstream_codes_and_messages() {
         let check = |status: Status, code: u16, message: &str| {
             assert_eq!((status.code(), status.message.as_str()), (code, message));
         };
+
         check(Status::not_found("", "pods", "a"), 404, "pods \"a\" not found");
         check(Status::already_exists("apps", "deployments", "d"), 409, "deployments.apps \"d\" already exists");
         check(Status::forbidden("", "pods", "", "no"), 403, "pods is forbidden: no");
+
         let errors = [FieldError::required("spec.a", ""), FieldError::invalid("spec.b", json!("x"), "bad")];
         check(
             Status::invalid("apps", "Deployment", "d", &errors),

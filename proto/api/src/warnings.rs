@@ -50,19 +50,21 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn warns_only_once() {
+    fn warns_only_about_new_problems() {
         let pods = kinds::by_resource("", "v1", "pods").expect("pods");
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c",
             "env": [{"name": "a", "value": "1"}, {"name": "a", "value": "2"}],
             "ports": [{"containerPort": 80, "protocol": "TCP"}, {"containerPort": 80, "protocol": "TCP"}],
             "resources": {"requests": {"memory": "1500m"}}}]}});
-        let expect = [
+        let expected = [
             "spec.containers[0].resources.requests[memory]: fractional byte value \"1500m\" is invalid, must be an integer",
             "spec.containers[0].env[1]: hides previous definition of \"a\", which may be dropped when using apply",
             "spec.containers[0].ports[1]: duplicate port definition with spec.containers[0].ports[0]",
         ];
-        assert_eq!(of(&pods, &pod, None), expect);
+
+        assert_eq!(of(&pods, &pod, None), expected);
         assert!(of(&pods, &pod, Some(&pod)).is_empty(), "an update warns only about new problems");
+
         let plain = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         assert!(of(&pods, &plain, None).is_empty());
     }
@@ -70,11 +72,9 @@ mod tests {
     #[test]
     fn warns_about_names_too_long_for_label() {
         let sets = kinds::by_resource("apps", "v1", "statefulsets").expect("sets");
-        let check = |length: usize, expect: usize| {
+        for (length, expected) in [(52, 0), (53, 1)] {
             let set = json!({"metadata": {"name": "a".repeat(length)}, "spec": {}});
-            assert_eq!(of(&sets, &set, None).len(), expect, "{length}");
-        };
-        check(52, 0);
-        check(53, 1);
+            assert_eq!(of(&sets, &set, None).len(), expected, "{length}");
+        }
     }
 }

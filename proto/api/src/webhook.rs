@@ -188,35 +188,39 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn a_bundle_has_a_certificate_or_none() {
-        let check = |pem: &str, expect: bool| {
-            assert_eq!(has_certificate(&base64::encode(pem.as_bytes())), expect, "{pem:?}");
-        };
-        check("-----BEGIN CERTIFICATE-----\nMIIB\nAAAA\n-----END CERTIFICATE-----\n", true);
-        check("# ours\n-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n", true);
-        check("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n", false);
-        check("\n", false);
+    fn detects_certificates_in_a_ca_bundle() {
+        for (pem, expected) in [
+            ("-----BEGIN CERTIFICATE-----\nMIIB\nAAAA\n-----END CERTIFICATE-----\n", true),
+            ("# ours\n-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n", true),
+            ("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n", false),
+            ("\n", false),
+        ] {
+            assert_eq!(has_certificate(&base64::encode(pem.as_bytes())), expected, "{pem:?}");
+        }
+
         assert!(!has_certificate("?"));
     }
 
     #[test]
     fn parses_client_config() {
-        let check = |config: Value, expect: Result<(&str, &str, u16), &str>| {
+        let check = |config: Value, expected: Result<(&str, &str, u16), &str>| {
             let found = WebhookEndpoint::read(&config);
-            let told = found.as_ref().map_err(|error| error.0.as_str()).map(|endpoint| {
+            let summary = found.as_ref().map_err(|error| error.0.as_str()).map(|endpoint| {
                 let port = match &endpoint.address {
                     WebhookAddress::Address { port, .. } | WebhookAddress::Service { port, .. } => *port,
                 };
                 (endpoint.transport_error(2, "x"), endpoint.server_name.as_str(), port)
             });
-            let expect = expect.map(|(url, name, port)| (format!("Post \"{url}\": x"), name, port));
-            assert_eq!(told, expect, "{config}");
+            let expected = expected.map(|(url, name, port)| (format!("Post \"{url}\": x"), name, port));
+            assert_eq!(summary, expected, "{config}");
         };
-        let service = |more: Value| {
+
+        let service = |overrides: Value| {
             let mut service = json!({"name": "hook", "namespace": "shop"});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| service[key] = value.clone());
+            overrides.as_object().into_iter().flatten().for_each(|(key, value)| service[key] = value.clone());
             json!({"service": service})
         };
+
         check(service(json!({})), Ok(("https://hook.shop.svc:443/?timeout=2s", "hook.shop.svc", 443)));
         check(
             service(json!({"port": 8443, "path": "/v/1"})),
@@ -234,22 +238,27 @@ mod tests {
 
     #[test]
     fn checks_review_kind_and_version() {
-        let check = |review: Value, expect: Result<(), &str>| {
+        let check = |review: Value, expected: Result<(), &str>| {
             let found = check_review(&review, "x.io/v1", "Review");
-            assert_eq!(found.as_ref().copied().map_err(|error| error.0.as_str()), expect, "{review}");
+            assert_eq!(found.as_ref().copied().map_err(|error| error.0.as_str()), expected, "{review}");
         };
+
         check(json!({"apiVersion": "x.io/v1", "kind": "Review"}), Ok(()));
         check(json!({}), Err("expected webhook response of x.io/v1, Kind=Review, got /, Kind="));
+
         let older = json!({"apiVersion": "x.io/v1beta1", "kind": "Review"});
         check(older, Err("expected webhook response of x.io/v1, Kind=Review, got x.io/v1beta1, Kind=Review"));
     }
 
     #[test]
     fn formats_status_errors() {
-        let check = |code: u16, body: &str, expect: &str| assert_eq!(status_error(code, body), expect);
-        check(404, "page not found", "the server could not find the requested resource");
-        check(403, "not you", "not you");
-        check(500, "oh", "an error on the server (\"oh\") has prevented the request from succeeding");
-        check(302, "", "the server responded with the status code 302 but did not return more information");
+        for (code, body, expected) in [
+            (404, "page not found", "the server could not find the requested resource"),
+            (403, "not you", "not you"),
+            (500, "oh", "an error on the server (\"oh\") has prevented the request from succeeding"),
+            (302, "", "the server responded with the status code 302 but did not return more information"),
+        ] {
+            assert_eq!(status_error(code, body), expected);
+        }
     }
 }

@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn server_addresses_are_normalized_or_rejected() {
-        for (text, expect) in [
+        for (text, expected) in [
             ("192.0.2.1:7443", "192.0.2.1:7443"),
             ("192.0.2.1", "192.0.2.1:6443"),
             ("https://s1.example:443/", "s1.example:443"),
@@ -162,8 +162,9 @@ mod tests {
             ("https://[2001:db8::1]", "[2001:db8::1]:6443"),
             ("[2001:db8:0::1]:7443", "[2001:db8::1]:7443"),
         ] {
-            assert_eq!(server_address(text).unwrap(), expect);
+            assert_eq!(server_address(text).unwrap(), expected);
         }
+
         for text in ["", ":6443", "http://s1:6443", "s1:", "s1:0", "s1:65536", "s1:6443/api", "s1/api", "a,b", "me@s1"]
         {
             assert!(server_address(text).is_err(), "{text}");

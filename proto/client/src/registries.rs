@@ -107,12 +107,13 @@ mod tests {
 
     #[test]
     fn parses_registry_ca_flag() {
-        let check = |text: &str, expect: Option<(&str, &str)>| {
-            assert_eq!(parse_registry_ca(text).ok(), expect.map(|(host, file)| (host.into(), file.into())), "{text}");
-        };
-        check("r.example:5000=/a=b.crt", Some(("r.example:5000", "/a=b.crt")));
-        check("/ca.crt", None);
-        check("https://r.example=/ca.crt", None);
-        check("r.example=", None);
+        for (text, expected) in [
+            ("r.example:5000=/a=b.crt", Some(("r.example:5000", "/a=b.crt"))),
+            ("/ca.crt", None),
+            ("https://r.example=/ca.crt", None),
+            ("r.example=", None),
+        ] {
+            assert_eq!(parse_registry_ca(text).ok(), expected.map(|(host, file)| (host.into(), file.into())), "{text}");
+        }
     }
 }

@@ -111,11 +111,12 @@ mod tests {
 
     #[test]
     fn uncertain_errors_are_not_final() {
-        let check = |status: Status, expect: bool| {
+        let check = |status: Status, expected: bool| {
             let failure = DriverError::of("CreateVolume", &status);
-            assert_eq!(failure.is_final, expect, "{}", failure.message);
+            assert_eq!(failure.is_final, expected, "{}", failure.message);
             assert!(failure.message.len() < 700 && !failure.message.contains('\x1b'));
         };
+
         check(Status::invalid_argument("\x1b".to_owned() + &"é".repeat(9000)), true);
         check(Status::aborted("at it"), false);
         check(Status::deadline_exceeded(""), false);

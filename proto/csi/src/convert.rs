@@ -144,13 +144,14 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn modes_on_the_wire() {
-        let check = |modes: &[&str], counts_writers: bool, expect: u8| {
+    fn access_modes_are_encoded_as_csi_enum_values() {
+        let check = |modes: &[&str], counts_writers: bool, expected: u8| {
             let spec = skiff_json::from_value(json!({"accessModes": modes, "volumeMode": "Block"})).unwrap();
             let mut found = capability(&spec, None);
             found.fit(counts_writers);
-            assert_eq!(found.encode_to_vec(), [0x0a, 0, 0x1a, 2, 0x08, expect], "{modes:?}");
+            assert_eq!(found.encode_to_vec(), [0x0a, 0, 0x1a, 2, 0x08, expected], "{modes:?}");
         };
+
         check(&["ReadWriteOnce"], false, 1);
         check(&["ReadWriteOnce"], true, 7);
         check(&["ReadWriteOncePod"], true, 6);

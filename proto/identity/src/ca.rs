@@ -317,26 +317,33 @@ mod tests {
     #[test]
     fn reloaded_ca_has_the_same_hash() {
         let ca = Ca::generate().unwrap();
-        let again = Ca::load(ca.pair().clone()).unwrap();
-        assert_eq!(ca.hash().unwrap(), again.hash().unwrap());
+        let reloaded = Ca::load(ca.pair().clone()).unwrap();
+        assert_eq!(ca.hash().unwrap(), reloaded.hash().unwrap());
         assert_eq!(ca.hash().unwrap().len(), 64);
     }
 
     #[test]
     fn certificate_matching_the_key_issues() {
-        let (old, new) = (Ca::generate().unwrap(), Ca::generate().unwrap());
-        let both = format!("{}{}", old.certificate(), new.certificate());
+        let old = Ca::generate().unwrap();
+        let new = Ca::generate().unwrap();
+        let bundle = format!("{}{}", old.certificate(), new.certificate());
         let subject = Subject::Node { name: "n1".into() };
+
         for ca in [&old, &new] {
-            let loaded = Ca::load(CertPair { certificate: both.clone(), key: ca.pair().key.clone() }).unwrap();
+            let loaded = Ca::load(CertPair { certificate: bundle.clone(), key: ca.pair().key.clone() }).unwrap();
             assert_eq!(loaded.certificate(), ca.certificate());
             let issued = loaded.issue(&subject).unwrap().certificate;
             assert_eq!(issuer_hash(&issued), ca.hash().ok());
-            let (a, b) = (&old.hash().unwrap()[..16], &new.hash().unwrap()[..16]);
-            assert_eq!(trust_fingerprint(&both, &issued), format!("{a}+{b}/{}", &ca.hash().unwrap()[..16]));
+            let old_hash = &old.hash().unwrap()[..16];
+            let new_hash = &new.hash().unwrap()[..16];
+            assert_eq!(
+                trust_fingerprint(&bundle, &issued),
+                format!("{old_hash}+{new_hash}/{}", &ca.hash().unwrap()[..16])
+            );
         }
+
         let key = Ca::generate().unwrap().pair().key.clone();
-        assert!(matches!(Ca::load(CertPair { certificate: both, key }), Err(Error::KeyMismatch)));
+        assert!(matches!(Ca::load(CertPair { certificate: bundle, key }), Err(Error::KeyMismatch)));
     }
 
     #[test]
@@ -344,6 +351,7 @@ mod tests {
         let ca = Ca::generate().unwrap();
         let (key, first) = request(None).unwrap();
         let (_, second) = request(Some(&key)).unwrap();
+
         assert_eq!(request_key_hash(&first).unwrap(), request_key_hash(&second).unwrap());
         let certificate = ca.sign_request(&Subject::Node { name: "n1".into() }, &first).unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).unwrap();
@@ -352,6 +360,7 @@ mod tests {
             request_key_hash(&first).ok(),
             "the certificate has the request's key"
         );
+
         let subject = pem.parse_x509().unwrap().subject().to_string();
         assert!(subject.contains("CN=system:node:n1") && subject.contains("O=system:nodes"), "{subject}");
     }
@@ -360,11 +369,12 @@ mod tests {
     fn validity_is_exact_to_the_second() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
         // Lifetime and backdating in seconds. Fractions round up, so a certificate never starts too late.
-        for (life, before) in [(1, 1), (20, 2), (3600, 360), (365 * 86_400, 86_400)] {
+        for (life, backdating) in [(1, 1), (20, 2), (3600, 360), (365 * 86_400, 86_400)] {
             let (from, to) = validity(now, SignedDuration::from_secs(life)).unwrap();
-            assert_eq!(now.as_second() - from.unix_timestamp(), before, "life {life}");
+            assert_eq!(now.as_second() - from.unix_timestamp(), backdating, "life {life}");
             assert_eq!(to.unix_timestamp() - now.as_second(), life, "life {life}");
         }
+
         for life in [SignedDuration::ZERO, SignedDuration::from_secs(-5), SignedDuration::MAX] {
             assert!(validity(now, life).is_err(), "{life}");
         }
@@ -374,12 +384,14 @@ mod tests {
     fn renewal_is_due_at_half_life_however_short() {
         let ca = Ca::generate().unwrap();
         let node = Subject::Node { name: "n1".into() };
-        let made = Timestamp::now();
+        let issued_at = Timestamp::now();
         let pair = ca.with_leaf_life(SignedDuration::from_secs(1000)).issue(&node).unwrap();
+
         for (seconds, due) in [(-200, true), (0, false), (440, false), (470, true), (2000, true)] {
-            let now = made.checked_add(SignedDuration::from_secs(seconds)).unwrap();
-            assert_eq!(pair.renewal_due_at(now), due, "{seconds} s after it was made");
+            let now = issued_at.checked_add(SignedDuration::from_secs(seconds)).unwrap();
+            assert_eq!(pair.renewal_due_at(now), due, "{seconds} s after it was issued");
         }
+
         let unreadable = CertPair { certificate: String::new(), key: String::new() };
         assert!(unreadable.renewal_due());
     }

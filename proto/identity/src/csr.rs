@@ -188,17 +188,20 @@ mod tests {
             (requester.name.as_str(), &requester.organizations[..]),
             ("ann", &["devs".to_owned(), "ops".to_owned()][..])
         );
-        let life = SignedDuration::from_hours(1);
-        let signed = ca.sign_csr(IN_TWO_GROUPS, &["client auth".into()], life).unwrap();
+
+        let lifetime = SignedDuration::from_hours(1);
+        let signed = ca.sign_csr(IN_TWO_GROUPS, &["client auth".into()], lifetime).unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(signed.as_bytes()).unwrap();
         let certificate = pem.parse_x509().unwrap();
         assert_eq!(certificate.subject().as_raw(), subject);
+
         let validity = certificate.validity();
         assert_eq!(validity.not_after.timestamp() - validity.not_before.timestamp(), 3600 + 300);
         assert_eq!(crate::certificate_key_hash(&pem.contents), crate::request_key_hash(IN_TWO_GROUPS).ok());
-        let (_, authority) = x509_parser::pem::parse_x509_pem(ca.certificate().as_bytes()).unwrap();
-        let authority = authority.parse_x509().unwrap();
-        let key = &authority.public_key().subject_public_key.data;
+
+        let (_, ca_certificate) = x509_parser::pem::parse_x509_pem(ca.certificate().as_bytes()).unwrap();
+        let ca_certificate = ca_certificate.parse_x509().unwrap();
+        let key = &ca_certificate.public_key().subject_public_key.data;
         let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ECDSA_P256_SHA256_ASN1, key);
         key.verify(certificate.tbs_certificate.as_ref(), &certificate.signature_value.data).expect("signed by the CA");
     }
@@ -206,7 +209,7 @@ mod tests {
     #[test]
     fn rejects_the_reserved_server_name() {
         let ca = Ca::generate().unwrap();
-        for (host, expect) in [
+        for (host, expected) in [
             ("n1.example.com", true),
             ("server.skiff.internal", false),
             ("Server.Skiff.Internal", false),
@@ -216,8 +219,8 @@ mod tests {
             let params = CertificateParams::new(vec![host.to_owned()]).unwrap();
             let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
             let signed = ca.sign_csr(&request, &["server auth".into()], SignedDuration::from_hours(1));
-            assert_eq!(signed.is_ok(), expect, "{host}");
-            assert!(expect || signed.is_err_and(|error| error.to_string().contains(host)));
+            assert_eq!(signed.is_ok(), expected, "{host}");
+            assert!(expected || signed.is_err_and(|error| error.to_string().contains(host)));
         }
     }
 }

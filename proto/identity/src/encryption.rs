@@ -332,21 +332,25 @@ mod tests {
     #[test]
     fn value_decrypts_only_under_its_store_key() {
         let ring = ring();
-        let sealed = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
+        let ciphertext = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
         let id = ring.keys().current.unwrap();
-        assert_eq!(sealed_with(&sealed), Some(id));
-        assert!(!sealed.windows(6).any(|w| w == b"Secret"));
-        assert_eq!(ring.open(STORE_KEY, &sealed), Ok(Some(PLAIN.to_vec())));
-        assert_ne!(ring.seal(STORE_KEY, PLAIN).unwrap().unwrap(), sealed, "each encryption uses a new nonce");
-        assert_eq!(ring.open(b"/registry/core/secrets/a/c", &sealed), Err(DecryptError::Damaged(id)));
-        for at in HEADER_BYTES - NONCE_LEN..sealed.len() {
-            let mut changed = sealed.clone();
-            changed[at] ^= 1;
-            assert_eq!(ring.open(STORE_KEY, &changed), Err(DecryptError::Damaged(id)), "byte {at}");
+
+        assert_eq!(sealed_with(&ciphertext), Some(id));
+        assert!(!ciphertext.windows(6).any(|w| w == b"Secret"));
+        assert_eq!(ring.open(STORE_KEY, &ciphertext), Ok(Some(PLAIN.to_vec())));
+        assert_ne!(ring.seal(STORE_KEY, PLAIN).unwrap().unwrap(), ciphertext, "each encryption uses a new nonce");
+        assert_eq!(ring.open(b"/registry/core/secrets/a/c", &ciphertext), Err(DecryptError::Damaged(id)));
+
+        for offset in HEADER_BYTES - NONCE_LEN..ciphertext.len() {
+            let mut changed = ciphertext.clone();
+            changed[offset] ^= 1;
+            assert_eq!(ring.open(STORE_KEY, &changed), Err(DecryptError::Damaged(id)), "byte {offset}");
         }
-        for short in MARK.len()..sealed.len() {
-            assert!(ring.open(STORE_KEY, &sealed[..short]).is_err(), "{short} bytes of it");
+
+        for length in MARK.len()..ciphertext.len() {
+            assert!(ring.open(STORE_KEY, &ciphertext[..length]).is_err(), "truncated to {length} bytes");
         }
+
         assert_eq!(ring.open(STORE_KEY, PLAIN), Ok(None), "plaintext is passed through");
     }
 
@@ -354,25 +358,29 @@ mod tests {
     fn old_keys_decrypt_until_removed() {
         let ring = ring();
         let old = ring.keys().current.unwrap();
-        let sealed = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
+        let ciphertext = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
         let mut keys = ring.keys();
         let new = EncryptionKey::generate().unwrap();
         keys.add(new.clone());
         ring.replace(keys.clone()).unwrap();
+
         assert_eq!(
             sealed_with(&ring.seal(STORE_KEY, PLAIN).unwrap().unwrap()),
             Some(old),
             "a newly added key is not yet active"
         );
+
         keys.current = Some(new.id);
         ring.replace(keys.clone()).unwrap();
         assert_eq!(sealed_with(&ring.seal(STORE_KEY, PLAIN).unwrap().unwrap()), Some(new.id));
-        assert_eq!(ring.open(STORE_KEY, &sealed), Ok(Some(PLAIN.to_vec())));
+        assert_eq!(ring.open(STORE_KEY, &ciphertext), Ok(Some(PLAIN.to_vec())));
+
         keys.remove(new.id);
         assert!(keys.contains(new.id), "the current key stays");
+
         keys.remove(old);
         ring.replace(keys).unwrap();
-        assert_eq!(ring.open(STORE_KEY, &sealed), Err(DecryptError::UnknownKey(old)));
+        assert_eq!(ring.open(STORE_KEY, &ciphertext), Err(DecryptError::UnknownKey(old)));
     }
 
     #[test]
@@ -380,14 +388,17 @@ mod tests {
         let keys = EncryptionKeys::generate().unwrap();
         let text = keys.text();
         assert_eq!(EncryptionKeys::parse(&text).unwrap(), keys);
+
         let secret: String = hex::encode(keys.keys[0].key);
         assert!(text.contains(&secret));
         assert!(!format!("{keys:?} {:?}", Keyring::new(keys.clone()).unwrap()).contains(&secret));
+
         let broken = text.replace(&secret, &secret[1..]);
-        let cut = &text[..text.len() - 10];
+        let truncated = &text[..text.len() - 10];
         let unknown = text.replacen(&keys.current.unwrap().to_string(), "0011223344556677", 1);
-        for bad in ["", "{}x", &broken, cut, &unknown] {
-            let error = EncryptionKeys::parse(bad).unwrap_err().to_string();
+
+        for invalid in ["", "{}x", &broken, truncated, &unknown] {
+            let error = EncryptionKeys::parse(invalid).unwrap_err().to_string();
             assert!(!error.contains(&secret[1..]), "{error}");
         }
     }

@@ -118,20 +118,22 @@ mod tests {
     #[test]
     fn only_the_requester_can_decrypt() {
         let key = EncryptionKey::generate().unwrap();
-        let ask = KeyRequest::new().unwrap();
-        let response = respond(&key, ask.public()).unwrap();
+        let request = KeyRequest::new().unwrap();
+        let response = respond(&key, request.public()).unwrap();
         let text = skiff_json::to_string(&response).unwrap();
-        let inside = skiff_json::to_string(&key).unwrap();
-        assert!(!text.contains(&inside));
+        let plaintext = skiff_json::to_string(&key).unwrap();
+
+        assert!(!text.contains(&plaintext));
         assert!(KeyRequest::new().unwrap().decrypt(&response).is_err(), "another key must not decrypt it");
+
         let mut renamed = response.clone();
         renamed.id = EncryptionKey::generate().unwrap().id;
-        let (again, other) = (KeyRequest::new().unwrap(), KeyRequest::new().unwrap());
-        assert!(again.decrypt(&renamed).is_err());
-        assert_eq!(ask.decrypt(&skiff_json::from_str(&text).unwrap()).unwrap(), key);
+        let other_request = KeyRequest::new().unwrap();
+        assert!(other_request.decrypt(&renamed).is_err());
+        assert_eq!(request.decrypt(&skiff_json::from_str(&text).unwrap()).unwrap(), key);
         assert!(respond(&key, b"short").is_err());
+
         // A low-order point: every party would compute an all-zero secret.
         assert!(respond(&key, &[0; 32]).is_err());
-        let _ = other;
     }
 }

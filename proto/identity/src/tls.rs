@@ -163,19 +163,22 @@ mod tests {
             client.read_tls(&mut &wire[..]).unwrap();
             client.process_new_packets().map_err(|e| e.to_string())?;
         }
+
         client.writer().write_all(b"x").map_err(|e| e.to_string())?;
         if client.is_handshaking() { Err("not finished".into()) } else { Ok(()) }
     }
 
     #[test]
     fn joining_client_accepts_only_token_ca() {
-        let (ours, theirs) = (Ca::generate().unwrap(), Ca::generate().unwrap());
+        let cluster_ca = Ca::generate().unwrap();
+        let foreign_ca = Ca::generate().unwrap();
         let subject = Subject::Server { name: "s1".into(), names: vec![], addresses: vec![] };
         let serve = |ca: &Ca| server(ca.certificate(), &ca.issue(&subject).unwrap()).unwrap();
-        let joining = || joining_client(&ours.hash().unwrap()).unwrap();
-        handshake(joining(), serve(&ours)).unwrap();
-        let refused = handshake(joining(), serve(&theirs)).unwrap_err();
-        assert!(refused.contains("another cluster"), "{refused}");
+        let joining = || joining_client(&cluster_ca.hash().unwrap()).unwrap();
+
+        handshake(joining(), serve(&cluster_ca)).unwrap();
+        let error = handshake(joining(), serve(&foreign_ca)).unwrap_err();
+        assert!(error.contains("another cluster"), "{error}");
 
         let wrap = |error: rustls::Error| std::io::Error::other(std::io::Error::other(error));
         assert!(is_other_cluster(&wrap(other_cluster())));
@@ -184,24 +187,32 @@ mod tests {
 
     #[test]
     fn handshakes_succeed_during_ca_rotation() {
-        let (old, new) = (Ca::generate().unwrap(), Ca::generate().unwrap());
+        let old = Ca::generate().unwrap();
+        let new = Ca::generate().unwrap();
         let subject = Subject::Server { name: "s1".into(), names: vec![], addresses: vec![] };
         let issued = |ca: &Ca| ReloadableCert::new(ca.issue(&subject).unwrap()).unwrap();
-        let (trust, server_own, client_own) = (Trust::new(old.certificate()).unwrap(), issued(&old), issued(&old));
-        let server = server_with(&trust, &server_own).unwrap();
-        let dial = |own: &ReloadableCert| handshake(client_with(&trust, Some(own)).unwrap(), server.clone());
-        let leaf = |own: &ReloadableCert| certificates(&own.pair().certificate).unwrap()[0].to_vec();
-        dial(&client_own).unwrap();
+        let trust = Trust::new(old.certificate()).unwrap();
+        let server_cert = issued(&old);
+        let client_cert = issued(&old);
+        let server = server_with(&trust, &server_cert).unwrap();
+        let dial = |cert: &ReloadableCert| handshake(client_with(&trust, Some(cert)).unwrap(), server.clone());
+        let leaf = |cert: &ReloadableCert| certificates(&cert.pair().certificate).unwrap()[0].to_vec();
+
+        dial(&client_cert).unwrap();
         assert!(dial(&issued(&new)).is_err(), "not trusted yet");
+
         trust.replace(&format!("{}{}", old.certificate(), new.certificate())).unwrap();
-        dial(&client_own).unwrap();
+        dial(&client_cert).unwrap();
         dial(&issued(&new)).unwrap();
-        server_own.replace(issued(&new).pair()).unwrap();
-        dial(&client_own).unwrap();
+
+        server_cert.replace(issued(&new).pair()).unwrap();
+        dial(&client_cert).unwrap();
+
         trust.replace(new.certificate()).unwrap();
-        assert!(dial(&client_own).is_err(), "not trusted any more");
-        assert!(!trust.is_trusted_issuer(&leaf(&client_own)) && trust.is_trusted_issuer(&leaf(&server_own)));
+        assert!(dial(&client_cert).is_err(), "not trusted any more");
+        assert!(!trust.is_trusted_issuer(&leaf(&client_cert)) && trust.is_trusted_issuer(&leaf(&server_cert)));
         dial(&issued(&new)).unwrap();
+
         assert!(trust.replace("nothing").is_err());
         dial(&issued(&new)).unwrap();
     }

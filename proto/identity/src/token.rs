@@ -100,10 +100,12 @@ mod tests {
     fn token_round_trips_and_reports_malformed_parts() {
         let token = Token::generate("ab".repeat(32), Role::Server);
         assert_eq!(token.to_string().parse::<Token>().unwrap(), token);
-        let check = |text: &str, why: &str| {
+
+        let check = |text: &str, expected: &str| {
             let error = text.parse::<Token>().unwrap_err().to_string();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         };
+
         assert!(!format!("{token:?}").contains(&token.secret), "{token:?}");
         check("", "start with K");
         check("Kabc.agent", "four parts");

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn request_has_every_group_and_an_rsa_key() {
-        let (key, groups) = (generate_key().unwrap(), ["devs", "a/b,O=c", "büro"].map(String::from));
+        let key = generate_key().unwrap();
+        let groups = ["devs", "a/b,O=c", "büro"].map(String::from);
         assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), &rcgen::PKCS_RSA_SHA256);
         let subject = CsrSubject::of(&request(&key, "ann@example.com", &groups).unwrap()).unwrap();
         assert_eq!((subject.name.as_str(), &subject.organizations[..]), ("ann@example.com", &groups[..]));

@@ -80,6 +80,7 @@ mod tests {
         let texts =
             ["", "app.kubernetes.io/name", "é"].map(String::from).into_iter().chain((0..3 * SLOTS).map(letters));
         let names: Vec<_> = texts.map(|text| (Name::new(text.as_str()), text)).collect();
+
         assert!(names.iter().all(|(name, text)| **name == *text));
         let interned = names.iter().filter(|(name, _)| matches!(name, Name::Interned(_))).count();
         assert!((SLOTS / 2..=SLOTS).contains(&interned), "{interned}");

@@ -225,18 +225,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cpu_is_one_number_in_v1() {
+    fn cpu_target_converts_between_v1_and_v2() {
         let mut object = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 60}, "status": {"currentCPUUtilizationPercentage": 7}});
         let v1 = object.clone();
         to_v2(&mut object);
         let cpu = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}});
+
         assert_eq!(object["spec"], json!({"maxReplicas": 3, "metrics": [{"type": "Resource", "resource": cpu}]}));
         assert_eq!(object["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"], 7);
         to_v1(&mut object);
         assert_eq!(object, v1);
-        let mut none = json!({"metadata": {}, "spec": {"maxReplicas": 1}});
-        to_v2(&mut none);
-        assert_eq!(none["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80);
+
+        let mut without_target = json!({"metadata": {}, "spec": {"maxReplicas": 1}});
+        to_v2(&mut without_target);
+        assert_eq!(without_target["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80);
     }
 
     #[test]
@@ -258,6 +260,7 @@ mod tests {
         });
         let mut object = v2.clone();
         to_v1(&mut object);
+
         assert_eq!(object["spec"]["targetCPUUtilizationPercentage"], 50);
         assert_eq!(object["spec"].as_object().map(Map::len), Some(2));
         assert!(
@@ -265,6 +268,7 @@ mod tests {
                 .as_str()
                 .is_some_and(|t| t.contains(r#""targetAverageValue":"1Gi""#))
         );
+
         to_v2(&mut object);
         assert_eq!(object, v2);
     }

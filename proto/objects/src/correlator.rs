@@ -183,6 +183,7 @@ mod tests {
             warning: true,
             reason: reason.into(),
         };
+
         events.take(key, message.into(), now_ms)
     }
 
@@ -191,9 +192,10 @@ mod tests {
         let mut events = Correlator::default();
         let first = take(&mut events, "u", "FailedMount", "no map", 1_000).unwrap();
         let other = take(&mut events, "u", "Pulled", "image", 1_500).unwrap();
-        let again = take(&mut events, "u", "FailedMount", "no map", 2_000).unwrap();
-        assert_eq!((first.count, again.count), (1, 2));
-        assert_eq!((&first.name, again.first_ms), (&again.name, 1_000));
+        let repeated = take(&mut events, "u", "FailedMount", "no map", 2_000).unwrap();
+
+        assert_eq!((first.count, repeated.count), (1, 2));
+        assert_eq!((&first.name, repeated.first_ms), (&repeated.name, 1_000));
         assert_ne!(first.name, other.name);
         assert_ne!(take(&mut events, "v", "FailedMount", "no map", 2_000).unwrap().name, first.name);
     }
@@ -204,9 +206,11 @@ mod tests {
         let messages: Vec<_> =
             (0..14).map(|n| take(&mut events, "u", "Failed", &format!("try {n}"), n * 1_000).unwrap()).collect();
         let series: BTreeSet<&str> = messages.iter().map(|event| event.name.as_str()).collect();
+
         assert_eq!(series.len(), MESSAGES_MAX + 1);
         let last = messages.last().unwrap();
         assert_eq!((last.count, last.message.as_str()), (4, "(combined from similar events): try 13"));
+
         let later = take(&mut events, "u", "Failed", "try 99", 14_000 + GROUP_MS).unwrap();
         assert_eq!((later.count, later.message.as_str()), (1, "try 99"));
     }
@@ -217,6 +221,7 @@ mod tests {
         let passed = (0..1_000).filter(|n| take(&mut events, "u", "BackOff", "again", *n).is_some()).count();
         assert_eq!(passed as u64, BURST);
         assert!(take(&mut events, "v", "BackOff", "again", 1_000).is_some());
+
         let later = take(&mut events, "u", "BackOff", "again", 1_000 + REFILL_MS).unwrap();
         assert_eq!(later.count, 1_001, "suppressed events are still counted");
     }
@@ -228,6 +233,7 @@ mod tests {
             let event = take(&mut events, &n.to_string(), "Pulled", &"x".repeat(5_000), n).unwrap();
             assert_eq!(event.message.len(), MESSAGE_BYTES_MAX);
         }
+
         assert!(events.series.len() <= TRACKED_MAX && events.buckets.len() <= TRACKED_MAX);
         let mut text = "ä".repeat(3);
         truncate_text(&mut text, 3);

@@ -280,10 +280,11 @@ mod tests {
 
     #[test]
     fn parses_schedules_and_reports_errors() {
-        for good in ["* * * * *", "*/5 1-3 1,15 jan-mar mon", "@hourly", "@every 1h", "@every 90s"] {
-            assert!(Schedule::read(good).is_ok(), "{good}");
+        for valid in ["* * * * *", "*/5 1-3 1,15 jan-mar mon", "@hourly", "@every 1h", "@every 90s"] {
+            assert!(Schedule::read(valid).is_ok(), "{valid}");
         }
-        for (bad, why) in [
+
+        for (invalid, message) in [
             ("x", "expected exactly 5 fields, found 1: [x]"),
             ("61 * * * *", "end of range (61) above maximum (59): 61"),
             ("a * * * *", "failed to parse int from a: strconv.Atoi: parsing \"a\": invalid syntax"),
@@ -291,17 +292,23 @@ mod tests {
             ("@never", "unrecognized descriptor: @never"),
             ("@every soon", "failed to parse duration @every soon"),
         ] {
-            assert_eq!(Schedule::read(bad), Err(why.into()), "{bad}");
+            assert_eq!(Schedule::read(invalid), Err(message.into()), "{invalid}");
         }
     }
 
     /// Checks consecutive times, in the zone's local time.
-    fn check(schedule: &str, zone: &str, from: &str, expect: &[&str]) {
-        let (zone, schedule) = (TimeZone::get(zone).unwrap(), Schedule::read(schedule).unwrap());
+    fn check(schedule: &str, zone: &str, from: &str, expected: &[&str]) {
+        let zone = TimeZone::get(zone).unwrap();
+        let schedule = Schedule::read(schedule).unwrap();
         let mut at: Timestamp = from.parse().unwrap();
-        for expect in expect {
+
+        for expected_time in expected {
             at = schedule.next(at, &zone).unwrap();
-            assert_eq!(at.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M %Z").to_string(), *expect, "{schedule:?}");
+            assert_eq!(
+                at.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M %Z").to_string(),
+                *expected_time,
+                "{schedule:?}"
+            );
         }
     }
 
@@ -311,6 +318,7 @@ mod tests {
         check("* * * * *", "UTC", new_year, &["2026-12-31 23:59 UTC", "2027-01-01 00:00 UTC"]);
         check("0 0 29 2 *", "UTC", new_year, &["2028-02-29 00:00 UTC"]);
         check("30 8 * * mon-fri", "UTC", new_year, &["2027-01-01 08:30 UTC", "2027-01-04 08:30 UTC"]);
+
         // Either day field may match if both are restricted; otherwise both must.
         check(
             "0 0 13 * fri",
@@ -325,17 +333,20 @@ mod tests {
             &["2027-01-01 00:00 UTC", "2027-01-08 00:00 UTC", "2027-01-11 00:00 UTC"],
         );
         check("@every 90s", "UTC", new_year, &["2027-01-01 00:00 UTC", "2027-01-01 00:01 UTC"]);
+
         assert_eq!(Schedule::read("0 0 30 2 *").unwrap().next(Timestamp::UNIX_EPOCH, &TimeZone::UTC), None);
     }
 
     #[test]
     fn finds_last_time_over_long_ranges() {
-        let check = |schedule: &str, from: &str, until: &str, expect: Option<&str>| {
+        let check = |schedule: &str, from: &str, until: &str, expected: Option<&str>| {
             let [from, until] = [from, until].map(|at| at.parse().unwrap());
             let last = Schedule::read(schedule).unwrap().last(from, until, &TimeZone::UTC);
-            assert_eq!(last, expect.map(|at| at.parse().unwrap()), "{schedule}");
+            assert_eq!(last, expected.map(|at| at.parse().unwrap()), "{schedule}");
         };
-        let (past, now) = ("2020-01-01T00:00:00Z", "2026-12-18T12:00:30Z");
+
+        let past = "2020-01-01T00:00:00Z";
+        let now = "2026-12-18T12:00:30Z";
         check("* * * * *", past, now, Some("2026-12-18T12:00:00Z"));
         check("*/5 3 1 2 *", past, now, Some("2026-02-01T03:55:00Z"));
         check("* * * * *", "2026-12-18T12:00:00Z", now, None);
@@ -349,8 +360,10 @@ mod tests {
         // 02:30 is skipped on 28 March 2027 and repeated on 31 October.
         check("30 2 * * *", berlin, "2027-03-26T12:00:00Z", &["2027-03-27 02:30 CET", "2027-03-29 02:30 CEST"]);
         check("30 2 * * *", berlin, "2027-10-30T12:00:00Z", &["2027-10-31 02:30 CEST", "2027-11-01 02:30 CET"]);
-        let through = ["2027-10-31 02:30 CEST", "2027-10-31 02:00 CET", "2027-10-31 02:30 CET", "2027-10-31 03:00 CET"];
-        check("*/30 * * * *", berlin, "2027-10-31T00:10:00Z", &through);
+
+        let repeated_hour =
+            ["2027-10-31 02:30 CEST", "2027-10-31 02:00 CET", "2027-10-31 02:30 CET", "2027-10-31 03:00 CET"];
+        check("*/30 * * * *", berlin, "2027-10-31T00:10:00Z", &repeated_hour);
         check("*/30 * * * *", berlin, "2027-03-28T00:40:00Z", &["2027-03-28 03:00 CEST"]);
     }
 }

@@ -106,16 +106,17 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn lists_of_both_groups_are_read() {
-        let check = |list: Value, expect: Result<&[(&str, i64)], &str>| {
+    fn parses_custom_and_external_metric_lists() {
+        let check = |list: Value, expected: Result<&[(&str, i64)], &str>| {
             let found = QueryResponse::from_metrics(&list);
-            let expect = expect.map(|all| {
+            let expected = expected.map(|values| {
                 QueryResponse::Metrics(
-                    all.iter().map(|(name, milli)| MetricValue { name: (*name).into(), milli: *milli }).collect(),
+                    values.iter().map(|(name, milli)| MetricValue { name: (*name).into(), milli: *milli }).collect(),
                 )
             });
-            assert_eq!(found, expect.map_err(InvalidMetrics::from), "{list}");
+            assert_eq!(found, expected.map_err(InvalidMetrics::from), "{list}");
         };
+
         let pods = json!([{"describedObject": {"kind": "Pod", "name": "a"}, "value": "1500m"}, {"describedObject": {"name": "b"}, "value": "2"}]);
         check(json!({"items": pods}), Ok(&[("a", 1500), ("b", 2000)]));
         check(json!({"items": [{"metricName": "queue", "value": "7k"}]}), Ok(&[("", 7_000_000)]));

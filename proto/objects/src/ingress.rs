@@ -111,10 +111,11 @@ mod tests {
 
     #[test]
     fn reads_node_ingress_ports() {
-        let check = |metadata: Value, expect: &[u16]| {
+        let check = |metadata: Value, expected: &[u16]| {
             let node: Node = skiff_json::from_value(json!({"metadata": metadata})).unwrap();
-            assert_eq!(ports(&node), expect, "{metadata}");
+            assert_eq!(ports(&node), expected, "{metadata}");
         };
+
         check(json!({"annotations": {PORTS: "80,443"}}), &[80, 443]);
         check(json!({"annotations": {PORTS: ""}}), &[]);
         check(json!({"annotations": {PORTS: "x, 8080"}}), &[8080]);
@@ -130,6 +131,7 @@ mod tests {
             assert_eq!(class_of(&ingress), class);
             assert_eq!(secrets(&ingress).collect::<Vec<_>>(), names);
         };
+
         check(json!({"metadata": {}}), None, &[]);
         let tls = json!([{"secretName": "a", "hosts": ["a.example"]}, {"hosts": ["b.example"]}, {"secretName": "c"}]);
         check(json!({"metadata": {}, "spec": {"ingressClassName": "x", "tls": tls}}), Some("x"), &["a", "c"]);

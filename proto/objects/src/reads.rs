@@ -82,17 +82,19 @@ mod tests {
 
     #[test]
     fn each_field_that_names_an_object_counts() {
-        let check = |pod: Value, expect: &[&str]| {
+        let check = |pod: Value, expected: &[&str]| {
             let found: Vec<String> =
                 of_pod(&pod).into_iter().map(|(resource, name)| format!("{resource}/{name}")).collect();
-            assert_eq!(found, expect, "{pod}");
+            assert_eq!(found, expected, "{pod}");
         };
+
         let spec = |spec: Value| json!({"metadata": {"name": "p"}, "spec": spec});
         let volume = |source: Value| {
             let mut volume = source;
             volume["name"] = "v".into();
             spec(json!({"volumes": [volume]}))
         };
+
         check(json!(null), &[]);
         check(
             spec(json!({"serviceAccountName": "a", "imagePullSecrets": [{"name": "s"}, {}]})),
@@ -108,11 +110,13 @@ mod tests {
         );
         check(volume(json!({"csi": {"nodePublishSecretRef": {"name": "s"}}})), &["secrets/s"]);
         check(volume(json!({"configMap": 7, "secret": []})), &[]);
+
         for list in ["initContainers", "containers", "ephemeralContainers"] {
             let container = json!({"envFrom": [{"configMapRef": {"name": "c"}}, {"secretRef": {"name": "s"}}],
                 "env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "d"}}}, {"name": "B", "valueFrom": {"secretKeyRef": {"name": "t"}}}, {"name": "C", "value": "x"}]});
             check(spec(json!({list: [container]})), &["configmaps/c", "configmaps/d", "secrets/s", "secrets/t"]);
         }
+
         check(spec(json!({"resourceClaims": [{"resourceClaimName": "r"}]})), &["resourceclaims/r"]);
         check(json!({"status": {"resourceClaimStatuses": [{"resourceClaimName": "r"}]}}), &["resourceclaims/r"]);
     }

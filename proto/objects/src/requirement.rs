@@ -153,36 +153,43 @@ mod tests {
     use skiff_json::{Value, json};
 
     #[test]
-    fn operators() {
-        let check = |operator: &str, values: Value, have: Option<&str>, expect: bool| {
+    fn each_operator_matches_its_values() {
+        for (operator, values, label_value, expected) in [
+            ("In", json!(["a", "b"]), Some("b"), true),
+            ("In", json!(["a", "b"]), None, false),
+            ("NotIn", json!(["a"]), Some("a"), false),
+            ("NotIn", json!(["a"]), None, true),
+            ("Exists", json!([]), Some(""), true),
+            ("DoesNotExist", json!([]), None, true),
+            ("Gt", json!(["3"]), Some("4"), true),
+            ("Gt", json!(["3"]), Some("3"), false),
+            ("Lt", json!(["3"]), Some("2"), true),
+            ("Lt", json!(["3"]), Some("x"), false),
+            ("Gt", json!(["x"]), Some("4"), false),
+            ("Like", json!(["a"]), Some("a"), false),
+        ] {
             let values: Vec<String> = skiff_json::from_value(values.clone()).unwrap();
-            let r = Requirement::new("k", operator, Some(&values));
-            assert_eq!(r.matches_value(have), expect, "{have:?} {operator} {values:?}");
-        };
-        check("In", json!(["a", "b"]), Some("b"), true);
-        check("In", json!(["a", "b"]), None, false);
-        check("NotIn", json!(["a"]), Some("a"), false);
-        check("NotIn", json!(["a"]), None, true);
-        check("Exists", json!([]), Some(""), true);
-        check("DoesNotExist", json!([]), None, true);
-        check("Gt", json!(["3"]), Some("4"), true);
-        check("Gt", json!(["3"]), Some("3"), false);
-        check("Lt", json!(["3"]), Some("2"), true);
-        check("Lt", json!(["3"]), Some("x"), false);
-        check("Gt", json!(["x"]), Some("4"), false);
-        check("Like", json!(["a"]), Some("a"), false);
+            let requirement = Requirement::new("k", operator, Some(&values));
+            assert_eq!(requirement.matches_value(label_value), expected, "{label_value:?} {operator} {values:?}");
+        }
     }
 
     #[test]
-    fn selectors() {
-        let labels = |v: Value| skiff_json::from_value::<Labels>(v).unwrap();
-        let own = labels(json!({"app": "a", "rev": "2"}));
-        let check = |selector: Value, same: &[&str], differ: &[&str], other: Value, expect: bool| {
-            let read: LabelSelector = skiff_json::from_value(selector.clone()).unwrap();
-            let keys = |k: &[&str]| k.iter().map(|k| (*k).to_owned()).collect::<Vec<_>>();
-            let s = Selector::of(&read, &own, Some(&keys(same)), Some(&keys(differ)));
-            assert_eq!(s.matches(&labels(other.clone())), expect, "{selector} {same:?} {differ:?} {other}");
-        };
+    fn selectors_honour_match_and_mismatch_label_keys() {
+        let labels = |value: Value| skiff_json::from_value::<Labels>(value).unwrap();
+        let own_labels = labels(json!({"app": "a", "rev": "2"}));
+        let check =
+            |selector: Value, match_keys: &[&str], mismatch_keys: &[&str], other_labels: Value, expected: bool| {
+                let parsed: LabelSelector = skiff_json::from_value(selector.clone()).unwrap();
+                let keys = |k: &[&str]| k.iter().map(|k| (*k).to_owned()).collect::<Vec<_>>();
+                let combined = Selector::of(&parsed, &own_labels, Some(&keys(match_keys)), Some(&keys(mismatch_keys)));
+                assert_eq!(
+                    combined.matches(&labels(other_labels.clone())),
+                    expected,
+                    "{selector} {match_keys:?} {mismatch_keys:?} {other_labels}"
+                );
+            };
+
         check(json!({}), &[], &[], json!({"x": "y"}), true);
         check(json!({"matchLabels": {"app": "a"}}), &[], &[], json!({"app": "a"}), true);
         check(json!({"matchLabels": {"app": "a"}}), &["rev"], &[], json!({"app": "a", "rev": "1"}), false);

@@ -370,13 +370,14 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn matching() {
+    fn string_selectors_match_labels() {
         let labels = json!({"a": "b", "n": "5", "e": ""});
-        let check = |text: &str, expect: bool| {
+        let check = |text: &str, expected: bool| {
             let selector = LabelSelector::parse(text).unwrap_or_else(|e| panic!("{text}: {e}"));
-            assert_eq!(selector.matches(labels.as_object()), expect, "{text}");
+            assert_eq!(selector.matches(labels.as_object()), expected, "{text}");
         };
-        for (text, expect) in [
+
+        for (text, expected) in [
             ("", true),
             ("a", true),
             ("!a", false),
@@ -397,33 +398,36 @@ mod tests {
             ("a=b,n=6", false),
             ("a in (,)", false),
         ] {
-            check(text, expect);
+            check(text, expected);
         }
     }
 
     #[test]
     fn rejects_invalid_selectors() {
-        let check = |text: &str, expect: &str| {
+        for (text, expected) in [
+            ("a b", "unable to parse requirement: found 'b', expected: in, notin, =, ==, !=, gt, lt"),
+            ("a,", "unable to parse requirement: found '', expected: identifier after ','"),
+        ] {
             let error = LabelSelector::parse(text).expect_err(text).to_string();
-            assert_eq!(error, expect, "{text}");
-        };
-        check("a b", "unable to parse requirement: found 'b', expected: in, notin, =, ==, !=, gt, lt");
-        check("a,", "unable to parse requirement: found '', expected: identifier after ','");
+            assert_eq!(error, expected, "{text}");
+        }
     }
 
     #[test]
-    fn objects() {
+    fn structured_selectors_match_labels() {
         let labels = json!({"a": "b"});
-        let check = |selector: Value, expect: bool| {
+        for (selector, expected) in [
+            (json!(null), false),
+            (json!({}), true),
+            (json!({"matchLabels": {"a": "b"}}), true),
+            (json!({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["b"]}]}), false),
+        ] {
             let selector = LabelSelector::from_json(&selector).expect("a selector");
-            assert_eq!(selector.matches(labels.as_object()), expect);
-        };
-        check(json!(null), false);
-        check(json!({}), true);
-        check(json!({"matchLabels": {"a": "b"}}), true);
-        check(json!({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["b"]}]}), false);
+            assert_eq!(selector.matches(labels.as_object()), expected);
+        }
+
         assert!(LabelSelector::from_json(&json!({"matchExpressions": [{"key": "a", "operator": "X"}]})).is_err());
-        let shown = LabelSelector::from_json(&json!({"matchLabels": {"b": "1", "a": "2"}})).expect("a selector");
-        assert_eq!(shown.to_string(), "a=2,b=1");
+        let unsorted = LabelSelector::from_json(&json!({"matchLabels": {"b": "1", "a": "2"}})).expect("a selector");
+        assert_eq!(unsorted.to_string(), "a=2,b=1");
     }
 }

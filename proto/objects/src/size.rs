@@ -180,7 +180,8 @@ mod tests {
     fn the_bound_holds_for_the_densest_stored_objects() {
         for item in ["1", "{}", "[]", r#""""#, r#"{"":1}"#, "[[[1]]]"] {
             let value = parse_stored(format!(r#"{{"":[{}]}}"#, [item; 50].join(",")).as_bytes()).unwrap();
-            let (bound, exact) = (Size::at_most(&value), Size::of(&value));
+            let bound = Size::at_most(&value);
+            let exact = Size::of(&value);
             assert!(bound.depth >= exact.depth && bound.list_objects >= exact.list_objects, "{item}");
             assert!(bound.bytes >= exact.bytes, "{item}");
         }

@@ -144,6 +144,7 @@ mod tests {
             uid: format!("{name}-uid"),
             containers: vec![("main".into(), ResourceUsage { cpu_nano: *cpu_nano, memory_bytes: 2048 })],
         };
+
         let used = ResourceUsage { cpu_nano: 7, memory_bytes: 4096 };
         NodeReport { at: at(second), window: SignedDuration::from_secs(10), used, pods: pods.iter().map(pod).collect() }
     }
@@ -157,8 +158,10 @@ mod tests {
         usage.record("n1", report(100, &[("a", 1), ("b", 2)]));
         let earlier = usage.clone();
         usage.record("n1", report(110, &[("b", 3)]));
+
         assert_eq!((cpu(&usage, "a", 111), cpu(&usage, "b", 111), cpu(&usage, "b", 170)), (None, Some(3), None));
-        assert_eq!(cpu(&earlier, "a", 111), Some(1), "a copy stays as it was");
+        assert_eq!(cpu(&earlier, "a", 111), Some(1), "a clone is not affected by later reports");
+
         // The pod moved, and its old node still reports it.
         usage.record("n2", report(111, &[("b", 4)]));
         usage.record("n1", report(112, &[]));
@@ -171,7 +174,8 @@ mod tests {
         let mut usage = ClusterUsage::default();
         usage.record("n1", report(0, &[("a", 1_500_000)]));
         let pod = json!({"metadata": {"name": "a", "namespace": "d", "uid": "a-uid", "labels": {"app": "x"}}});
-        let metrics_object = pod_metrics(&pod, &usage, at(1)).expect("figures");
+        let metrics_object = pod_metrics(&pod, &usage, at(1)).expect("metrics");
+
         assert_eq!(
             metrics_object["containers"],
             json!([{"name": "main", "usage": {"cpu": "1500000n", "memory": "2Ki"}}])
@@ -180,7 +184,8 @@ mod tests {
             (&metrics_object["window"], &metrics_object["metadata"]["labels"]),
             (&json!("10.000s"), &json!({"app": "x"}))
         );
-        let node = node_metrics(&json!({"metadata": {"name": "n1"}}), &usage, at(1)).expect("figures");
+
+        let node = node_metrics(&json!({"metadata": {"name": "n1"}}), &usage, at(1)).expect("metrics");
         assert_eq!(node["usage"], json!({"cpu": "7n", "memory": "4Ki"}));
         assert_eq!(node_metrics(&json!({"metadata": {"name": "n2"}}), &usage, at(1)), None);
     }

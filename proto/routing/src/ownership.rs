@@ -119,14 +119,15 @@ mod tests {
     use super::*;
 
     /// Each claim is `NAMESPACE HOST [SHARED_WITH]`, oldest first; the namespace `g` has Gateways. Checks the last.
-    fn check(claims: &[&str], expect: Result<&str, &str>) {
+    fn check(claims: &[&str], expected: Result<&str, &str>) {
         let mut owners = Owners::default();
         let outcomes = claims.iter().map(|text| {
             let words: Vec<_> = text.split(' ').collect();
             let share_with = words.get(2).copied().unwrap_or_default();
             owners.claim(HostClaim { namespace: words[0], host: words[1], is_gateway: words[0] == "g", share_with })
         });
-        assert_eq!(outcomes.collect::<Vec<_>>().pop(), Some(expect), "{claims:?}");
+
+        assert_eq!(outcomes.collect::<Vec<_>>().pop(), Some(expected), "{claims:?}");
     }
 
     #[test]

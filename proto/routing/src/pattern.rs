@@ -198,19 +198,21 @@ mod tests {
 
     #[test]
     fn matches_entire_input_and_rejects_oversized_patterns() {
-        let check = |text: &str, input: &str, expect: Result<bool, &str>| {
+        let check = |text: &str, input: &str, expected: Result<bool, &str>| {
             let found = Pattern::new(text).map(|pattern| pattern.is_match(input.as_bytes()));
-            match expect {
-                Ok(expect) => assert_eq!(found, Ok(expect), "{text} {input}"),
+            match expected {
+                Ok(expected) => assert_eq!(found, Ok(expected), "{text} {input}"),
                 Err(part) => assert!(found.as_ref().is_err_and(|why| why.0.contains(part)), "{text}: {found:?}"),
             }
         };
+
         check(r"/v\d+", "/v12", Ok(true));
         check(r"/v\d+", "/v12/x", Ok(false));
         check("a|b", "ab", Ok(false));
         check("(?i)^a.*$", "Aü", Ok(true));
         check("(?m)a$", "a\nb", Ok(false));
         check("(a*)*b", &"a".repeat(10_000), Ok(false));
+
         // The largest accepted patterns must compile.
         check(r"\w{1,999}", "a", Ok(true));
         check("(?u).{1,41}", "ü", Ok(true));

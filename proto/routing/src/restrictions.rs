@@ -176,11 +176,11 @@ impl std::fmt::Display for Restriction<'_> {
 mod tests {
     use super::*;
 
-    fn check(expect: Option<Scope>, annotations: &[&str]) {
+    fn check(expected: Option<Scope>, annotations: &[&str]) {
         for text in annotations {
             let text = text.replace("NGINX", "nginx.ingress.kubernetes.io");
             let (key, value) = text.split_once('=').unwrap_or((&text, "x"));
-            assert_eq!(scope(key, value), expect, "{text}");
+            assert_eq!(scope(key, value), expected, "{text}");
         }
     }
 
@@ -208,6 +208,7 @@ mod tests {
             "alb.ingress.kubernetes.io/scheme=internal",
             "ingress.pomerium.io/allowed_users",
         ];
+
         check(Some(Scope::Paths), &paths);
         let hosts =
             ["NGINX/server-snippet", "NGINX/auth-tls-secret", "traefik.ingress.kubernetes.io/router.tls.options"];
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn other_annotations_restrict_nothing() {
-        let open = [
+        let unrestricted = [
             "NGINX/rewrite-target",
             "NGINX/proxy-body-size",
             "NGINX/cors-allow-origin",
@@ -233,6 +234,7 @@ mod tests {
             "example.com/author",
             "notnginx.org/auth",
         ];
-        check(None, &open);
+
+        check(None, &unrestricted);
     }
 }

@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn decodes_like_go() {
-        let check = |text: &str, expect: Option<&[u8]>| assert_eq!(decode(text).as_deref(), expect, "{text:?}");
+        let check = |text: &str, expected: Option<&[u8]>| assert_eq!(decode(text).as_deref(), expected, "{text:?}");
         check("", Some(b""));
         check("YWJj", Some(b"abc"));
         check("YW\r\nJj\n", Some(b"abc"));

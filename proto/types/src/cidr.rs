@@ -146,13 +146,14 @@ mod tests {
 
     #[test]
     fn parses_valid_and_rejects_invalid() {
-        fn check(text: &str, expect: Result<&str, &str>) {
-            match (text.parse::<Cidr>(), expect) {
-                (Ok(cidr), Ok(shown)) => assert_eq!(cidr.to_string(), shown),
+        fn check(text: &str, expected: Result<&str, &str>) {
+            match (text.parse::<Cidr>(), expected) {
+                (Ok(cidr), Ok(formatted)) => assert_eq!(cidr.to_string(), formatted),
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
-                (got, _) => panic!("{text}: {got:?}"),
+                (actual, _) => panic!("{text}: {actual:?}"),
             }
         }
+
         check("10.42.0.0/16", Ok("10.42.0.0/16"));
         check("0.0.0.0/0", Ok("0.0.0.0/0"));
         check("1.2.3.4/32", Ok("1.2.3.4/32"));
@@ -164,6 +165,7 @@ mod tests {
         check("::/0", Ok("::/0"));
         check("fd00::1/127", Err("beyond"));
         check("fd00::/129", Err("128"));
+
         assert!(
             Cidr::of_each_family("10.0.0.0/8,fd00::/8").is_ok()
                 && Cidr::of_each_family("10.0.0.0/8,11.0.0.0/8").is_err()
@@ -171,15 +173,16 @@ mod tests {
     }
 
     #[test]
-    fn members_and_overlaps() {
+    fn computes_members_and_overlaps() {
         let wide: Cidr = "10.42.0.0/16".parse().unwrap();
         let narrow: Cidr = "10.42.7.0/24".parse().unwrap();
         assert!(wide.overlaps(&narrow) && narrow.overlaps(&wide));
         assert!(!narrow.overlaps(&"10.42.8.0/24".parse().unwrap()));
         assert_eq!(narrow.nth(255), Some(IpAddr::from([10, 42, 7, 255])));
         assert_eq!(narrow.nth(256), None);
-        let all: Cidr = "::/0".parse().unwrap();
-        assert!(!all.overlaps(&wide) && all.contains(all.last()));
-        assert_eq!((all.size(), all.nth(1)), (u64::MAX, "::1".parse().ok()));
+
+        let all_ipv6: Cidr = "::/0".parse().unwrap();
+        assert!(!all_ipv6.overlaps(&wide) && all_ipv6.contains(all_ipv6.last()));
+        assert_eq!((all_ipv6.size(), all_ipv6.nth(1)), (u64::MAX, "::1".parse().ok()));
     }
 }

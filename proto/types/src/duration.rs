@@ -54,16 +54,20 @@ mod tests {
         {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+
         for (text, hours) in [("1d", 24), ("1d12h", 36), ("2w", 336)] {
             assert_eq!(parse_signed(text), Ok(SignedDuration::from_hours(hours)), "{text}");
         }
+
         for (text, seconds) in [("90", Some(90_u8)), ("2m", Some(120)), ("1500ms", Some(2)), ("5m", None), ("-1", None)]
         {
             assert_eq!(parse_whole_seconds(text).ok(), seconds, "{text}");
         }
+
         for text in ["-1d", "1mo", "1y", "-1s", "5", "soon", "", "9223372036854775807s"] {
             assert!(parse(text).is_err(), "{text}");
         }
+
         assert_eq!(parse_or_seconds("5"), Ok(Duration::from_secs(5)));
         assert!(parse_or_seconds("18446744073709551615").is_err());
     }

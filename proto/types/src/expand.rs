@@ -38,14 +38,15 @@ mod tests {
     use super::expand;
 
     #[test]
-    fn table() {
+    fn expands_known_references_once() {
         let lookup = |name: &str| match name {
             "A" => Some("a".to_string()),
             "EMPTY" => Some(String::new()),
             "REF" => Some("$(A)".to_string()),
             _ => None,
         };
-        for (text, expect) in [
+
+        for (text, expected) in [
             ("", ""),
             ("plain", "plain"),
             ("$(A)", "a"),
@@ -63,7 +64,7 @@ mod tests {
             ("$()", "$()"),
             ("é$(A)é", "éaé"),
         ] {
-            assert_eq!(expand(text, lookup), expect, "{text}");
+            assert_eq!(expand(text, lookup), expected, "{text}");
         }
     }
 }

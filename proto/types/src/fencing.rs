@@ -144,10 +144,11 @@ mod tests {
 
     #[test]
     fn detects_single_writer_volumes() {
-        let check = |modes: &[&str], source: &str, expect: bool| {
+        let check = |modes: &[&str], source: &str, expected: bool| {
             let volume = json!({"spec": {"accessModes": modes, source: {}}});
-            assert_eq!(has_one_writer(&skiff_json::from_value(volume).unwrap()), expect, "{modes:?} {source}");
+            assert_eq!(has_one_writer(&skiff_json::from_value(volume).unwrap()), expected, "{modes:?} {source}");
         };
+
         check(&["ReadWriteOnce"], "csi", true);
         check(&["ReadWriteOnce", "ReadWriteMany"], "csi", false);
         check(&["ReadWriteOnce"], "hostPath", false);
@@ -159,14 +160,16 @@ mod tests {
 
     #[test]
     fn detects_single_node_volumes() {
-        let check = |terms: Value, expect: Option<&str>| {
+        let check = |terms: Value, expected: Option<&str>| {
             let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
-            assert_eq!(only_node(&skiff_json::from_value(volume).unwrap()), expect, "{terms}");
+            assert_eq!(only_node(&skiff_json::from_value(volume).unwrap()), expected, "{terms}");
         };
+
         let host = |names: Value| json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": names}]});
         let name = |name: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});
         let zone =
             json!({"matchExpressions": [{"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["z"]}]});
+
         check(json!([]), None);
         check(json!([host(json!(["a"]))]), Some("a"));
         check(json!([name("a")]), Some("a"));
@@ -174,6 +177,7 @@ mod tests {
         check(json!([host(json!(["a"])), name("b")]), None);
         check(json!([host(json!(["a"])), name("a")]), Some("a"));
         check(json!([zone]), None);
+
         assert_eq!(only_node(&PersistentVolume::default()), None);
     }
 }

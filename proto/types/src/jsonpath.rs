@@ -409,34 +409,36 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn templates() {
+    fn renders_templates() {
         let value = json!({"items": [
             {"metadata": {"name": "a", "labels": {"app.kubernetes.io/name": "x"}}, "status": {"conditions": [
                 {"type": "Ready", "status": "True"}, {"type": "Other", "status": "False"}], "n": 1}},
             {"metadata": {"name": "b"}, "status": {"n": 2}},
             {"metadata": {"name": "c"}, "status": {"n": 3}}], "kind": "List"});
-        let check = |template: &str, expect: &str| {
-            assert_eq!(Template::parse(template).unwrap().render(&value), expect, "{template}");
-        };
-        check(".kind", "List");
-        check("{.kind}", "List");
-        check("{$.kind}", "List");
-        check("{.items[*].metadata.name}", "a b c");
-        check("{.items[0].metadata.name}-{.items[-1].metadata.name}", "a-c");
-        check("{.items[0:2].metadata.name}", "a b");
-        check("{.items[0,2].metadata.name}", "a c");
-        check("{range .items[*]}{.metadata.name}{\"\\t\"}{.status.n}{\"\\n\"}{end}", "a\t1\nb\t2\nc\t3\n");
-        check("{.items[?(@.status.n>=2)].metadata.name}", "b c");
-        check("{.items[0].status.conditions[?(@.type==\"Ready\")].status}", "True");
-        check("{.items[0].metadata.labels.app\\.kubernetes\\.io/name}", "x");
-        check("{.items[0].metadata.labels['app.kubernetes.io/name']}", "x");
-        check("{.items[?(status.n>=3)].metadata.name}", "c");
-        check("{..name}", "a b c");
-        check("{.items[?(@.metadata.labels)].metadata.name}", "a");
-        check("{range .items[:2]}{$.kind}/{@.metadata.name} {end}", "List/a List/b ");
-        check("{.nothing.here}", "");
-        check("{.items[1].metadata}", "{\"name\":\"b\"}");
-        check("{.items[9]}", "");
+
+        for (template, expected) in [
+            (".kind", "List"),
+            ("{.kind}", "List"),
+            ("{$.kind}", "List"),
+            ("{.items[*].metadata.name}", "a b c"),
+            ("{.items[0].metadata.name}-{.items[-1].metadata.name}", "a-c"),
+            ("{.items[0:2].metadata.name}", "a b"),
+            ("{.items[0,2].metadata.name}", "a c"),
+            ("{range .items[*]}{.metadata.name}{\"\\t\"}{.status.n}{\"\\n\"}{end}", "a\t1\nb\t2\nc\t3\n"),
+            ("{.items[?(@.status.n>=2)].metadata.name}", "b c"),
+            ("{.items[0].status.conditions[?(@.type==\"Ready\")].status}", "True"),
+            ("{.items[0].metadata.labels.app\\.kubernetes\\.io/name}", "x"),
+            ("{.items[0].metadata.labels['app.kubernetes.io/name']}", "x"),
+            ("{.items[?(status.n>=3)].metadata.name}", "c"),
+            ("{..name}", "a b c"),
+            ("{.items[?(@.metadata.labels)].metadata.name}", "a"),
+            ("{range .items[:2]}{$.kind}/{@.metadata.name} {end}", "List/a List/b "),
+            ("{.nothing.here}", ""),
+            ("{.items[1].metadata}", "{\"name\":\"b\"}"),
+            ("{.items[9]}", ""),
+        ] {
+            assert_eq!(Template::parse(template).unwrap().render(&value), expected, "{template}");
+        }
     }
 
     #[test]
@@ -453,10 +455,12 @@ mod tests {
             "spec": {"list": ["p", "q", "r"], "n": 5, "maps": [{"a": 1, "k": "x"}, {"a": 2, "k": "y"}, {"k": "z)]"}]},
             "status": {"conditions": [{"type": "X", "status": "False"}, {"type": "Ready", "status": "True"}]},
         });
-        let check = |path: &str, expect: &[Value]| {
+
+        let check = |path: &str, expected: &[Value]| {
             let found: Vec<Value> = JsonPath::parse(path).expect(path).find(&object).into_iter().cloned().collect();
-            assert_eq!(found, expect, "{path}");
+            assert_eq!(found, expected, "{path}");
         };
+
         check(".spec.n", &[json!(5)]);
         check(".spec.none.deeper", &[]);
         check(r".metadata.labels.app\.kubernetes\.io/name", &[json!("x")]);
@@ -492,6 +496,7 @@ mod tests {
         ] {
             assert!(JsonPath::parse(text).is_err(), "{text}");
         }
+
         assert_eq!(JsonPath::parse(".spec.a").unwrap().fields(), Some(vec!["spec", "a"]));
         assert_eq!(JsonPath::parse(".spec[0]").unwrap().fields(), None);
     }

@@ -90,13 +90,14 @@ mod tests {
 
     #[test]
     fn volume_handle_cannot_be_a_path() {
-        let check = |handle: &str, expect: Option<&str>| {
+        let check = |handle: &str, expected: Option<&str>| {
             let mut volume = json!({"metadata": {"name": "v"}, "spec": location_spec(handle, "n1", "host")});
             let read: PersistentVolume = skiff_json::from_value(volume.clone()).unwrap();
-            assert_eq!(LocalVolume::of(&read).map(|local| local.directory), expect, "{handle}");
+            assert_eq!(LocalVolume::of(&read).map(|local| local.directory), expected, "{handle}");
             volume["spec"]["csi"]["driver"] = "another".into();
             assert_eq!(LocalVolume::of(&skiff_json::from_value(volume).unwrap()), None);
         };
+
         check("pvc-1", Some("pvc-1"));
         for outside in ["", ".", "..", ".hidden", "a/b", "/etc", "../pods", "a\0"] {
             check(outside, None);

@@ -202,7 +202,7 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn times() {
+    fn formats_times_in_seconds_and_microseconds() {
         let at: Timestamp = "2026-01-02T03:04:05.000006789Z".parse().expect("a time");
         assert_eq!(format_time(at), "2026-01-02T03:04:05Z");
         assert_eq!(format_micro_time(at), "2026-01-02T03:04:05.000006Z");
@@ -210,32 +210,36 @@ mod tests {
 
     #[test]
     fn times_end_with_the_year_9999() {
-        let check = |text: &str, expect: Option<&str>| {
-            assert_eq!(parse_time(text).map(format_time).as_deref(), expect, "{text}");
-        };
-        check("2026-01-02T03:04:05.6+02:00", Some("2026-01-02T01:04:05Z"));
-        check("-000001-01-01T00:00:00Z", None);
-        check("+002026-01-02T03:04:05Z", None);
-        check("9999-12-30T21:00:00Z", Some("9999-12-30T21:00:00Z"));
-        check("9999-12-31T23:59:59Z", Some("9999-12-30T22:00:00Z"));
-        check("9999-12-31T23:59:59.999999-05:00", Some("9999-12-30T22:00:00Z"));
-        check("9999-12-31T23:59:60", None);
-        check("9999-12-32T23:59:59Z", None);
-        check("9999-12-31T23:59:59ZZ", None);
-        check("9999-02-29T00:00:00Z", None);
-        check("10000-01-01T00:00:00Z", None);
-        check("", None);
+        for (text, expected) in [
+            ("2026-01-02T03:04:05.6+02:00", Some("2026-01-02T01:04:05Z")),
+            ("-000001-01-01T00:00:00Z", None),
+            ("+002026-01-02T03:04:05Z", None),
+            ("9999-12-30T21:00:00Z", Some("9999-12-30T21:00:00Z")),
+            ("9999-12-31T23:59:59Z", Some("9999-12-30T22:00:00Z")),
+            ("9999-12-31T23:59:59.999999-05:00", Some("9999-12-30T22:00:00Z")),
+            ("9999-12-31T23:59:60", None),
+            ("9999-12-32T23:59:59Z", None),
+            ("9999-12-31T23:59:59ZZ", None),
+            ("9999-02-29T00:00:00Z", None),
+            ("10000-01-01T00:00:00Z", None),
+            ("", None),
+        ] {
+            assert_eq!(parse_time(text).map(format_time).as_deref(), expected, "{text}");
+        }
     }
 
     #[test]
     fn accessors_survive_unusual_objects() {
-        for odd in [json!(null), json!([1]), json!({"metadata": 3}), json!({"metadata": {"labels": "x", "name": 7}})] {
-            assert_eq!(name(&odd), "");
-            assert!(labels(&odd).is_none());
-            assert!(owner_references(&odd).is_empty());
+        for malformed in
+            [json!(null), json!([1]), json!({"metadata": 3}), json!({"metadata": {"labels": "x", "name": 7}})]
+        {
+            assert_eq!(name(&malformed), "");
+            assert!(labels(&malformed).is_none());
+            assert!(owner_references(&malformed).is_empty());
         }
-        let mut odd = json!({"metadata": []});
-        set_label(&mut odd, "a", "b");
-        assert_eq!(odd, json!({"metadata": {"labels": {"a": "b"}}}));
+
+        let mut malformed = json!({"metadata": []});
+        set_label(&mut malformed, "a", "b");
+        assert_eq!(malformed, json!({"metadata": {"labels": {"a": "b"}}}));
     }
 }

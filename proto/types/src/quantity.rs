@@ -313,8 +313,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canonical_forms() {
-        for (text, expect) in [
+    fn formats_quantities_in_canonical_form() {
+        for (text, expected) in [
             ("0", "0"),
             ("1", "1"),
             ("1000m", "1"),
@@ -351,15 +351,16 @@ mod tests {
             ("8Ei", "9223372036854775807"),
             ("1e999", "100e27"),
         ] {
-            assert_eq!(Quantity::parse(text).map(|q| q.to_string()), Ok(expect.to_string()), "{text}");
+            assert_eq!(Quantity::parse(text).map(|q| q.to_string()), Ok(expected.to_string()), "{text}");
         }
     }
 
     #[test]
     fn ignores_whitespace_around_json_string() {
-        let check = |value: skiff_json::Value, expect: Option<&str>| {
-            assert_eq!(Quantity::from_value(&value).map(|q| q.to_string()).as_deref(), expect, "{value}");
+        let check = |value: skiff_json::Value, expected: Option<&str>| {
+            assert_eq!(Quantity::from_value(&value).map(|q| q.to_string()).as_deref(), expected, "{value}");
         };
+
         check("1Gi ".into(), Some("1Gi"));
         check("\t100m\n".into(), Some("100m"));
         check("1 Gi".into(), None);
@@ -376,16 +377,16 @@ mod tests {
     }
 
     #[test]
-    fn arithmetic() {
-        let q = |t: &str| Quantity::parse(t).expect("a quantity");
-        assert_eq!((q("1") + q("500m")).to_string(), "1500m");
-        assert_eq!((q("1Gi") - q("512Mi")).to_string(), "512Mi");
-        assert_eq!(q("1"), q("1000m"));
-        assert!(q("1Gi") > q("1G"));
-        assert_eq!(q("1.1").value(), 2);
-        assert_eq!(q("1.1").milli_value(), 1100);
-        assert_eq!(q("99999999999999999999E").value(), i64::MAX);
-        assert_eq!(q("1e2147483647").value(), i64::MAX);
-        assert_eq!(q("1e-2147483648"), q("1n"));
+    fn adds_compares_and_saturates() {
+        let quantity = |text: &str| Quantity::parse(text).expect("a quantity");
+        assert_eq!((quantity("1") + quantity("500m")).to_string(), "1500m");
+        assert_eq!((quantity("1Gi") - quantity("512Mi")).to_string(), "512Mi");
+        assert_eq!(quantity("1"), quantity("1000m"));
+        assert!(quantity("1Gi") > quantity("1G"));
+        assert_eq!(quantity("1.1").value(), 2);
+        assert_eq!(quantity("1.1").milli_value(), 1100);
+        assert_eq!(quantity("99999999999999999999E").value(), i64::MAX);
+        assert_eq!(quantity("1e2147483647").value(), i64::MAX);
+        assert_eq!(quantity("1e-2147483648"), quantity("1n"));
     }
 }

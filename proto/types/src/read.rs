@@ -267,39 +267,51 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_clamped_or_defaulted() {
-        let check = |what: &str, object: Value, expect: Value| {
+        let check = |label: &str, object: Value, expected_fields: Value| {
             let read: Deployment = read(object.to_string().as_bytes()).unwrap();
             let mut read = json!(read);
             let fields = read.as_object_mut().unwrap();
             fields.retain(|field, _| !matches!(field.as_str(), "apiVersion" | "kind"));
             let mut expected =
                 json!({"metadata": {"name": "d", "labels": {"a": "b"}}, "spec": {"selector": {}, "template": {}}});
-            merge(&mut expected, expect);
-            assert_eq!(read, expected, "{what}");
+            merge(&mut expected, expected_fields);
+            assert_eq!(read, expected, "{label}");
         };
-        let with = |change: Value| {
+
+        let deployment = |change: Value| {
             let mut object = json!({"metadata": {"name": "d", "labels": {"a": "b"}}, "spec": {}});
             merge(&mut object, change);
             object
         };
+
         let spec = |spec: Value| json!({"spec": spec});
-        check("as it is", with(spec(json!({"replicas": 3}))), spec(json!({"replicas": 3})));
-        check("too large", with(spec(json!({"replicas": 1_u64 << 40}))), spec(json!({"replicas": i32::MAX})));
-        check("too small", with(spec(json!({"replicas": i64::MIN}))), spec(json!({"replicas": i32::MIN})));
-        check("a fraction", with(spec(json!({"replicas": 2.0}))), spec(json!({"replicas": 2})));
-        check("null", with(spec(json!({"replicas": null, "paused": true}))), spec(json!({"paused": true})));
-        check("another form", with(spec(json!({"replicas": "3", "paused": true}))), spec(json!({"paused": true})));
-        check("no spec at all", with(spec(json!([7]))), json!({"spec": null}));
+        check("a valid value", deployment(spec(json!({"replicas": 3}))), spec(json!({"replicas": 3})));
+        check("too large", deployment(spec(json!({"replicas": 1_u64 << 40}))), spec(json!({"replicas": i32::MAX})));
+        check("too small", deployment(spec(json!({"replicas": i64::MIN}))), spec(json!({"replicas": i32::MIN})));
+        check("a fraction", deployment(spec(json!({"replicas": 2.0}))), spec(json!({"replicas": 2})));
+        check("null", deployment(spec(json!({"replicas": null, "paused": true}))), spec(json!({"paused": true})));
+        check("wrong type", deployment(spec(json!({"replicas": "3", "paused": true}))), spec(json!({"paused": true})));
+        check("a spec that is not an object", deployment(spec(json!([7]))), json!({"spec": null}));
+
         let rolling = |surge: Value| spec(json!({"strategy": {"rollingUpdate": {"maxSurge": surge}}}));
-        check("a number or a share", with(rolling(json!(1_u64 << 40))), rolling(json!(i32::MAX)));
-        let made = |time: &str| json!({"metadata": {"creationTimestamp": time}});
-        check("a time", with(made("2026-01-01T00:00:00Z")), made("2026-01-01T00:00:00Z"));
-        check("the last hours of all", with(made("9999-12-31T23:59:59Z")), made("9999-12-30T22:00:00Z"));
-        check("no time", with(made("soon")), json!({}));
+        check("an int-or-string that is too large", deployment(rolling(json!(1_u64 << 40))), rolling(json!(i32::MAX)));
+        let created_at = |time: &str| json!({"metadata": {"creationTimestamp": time}});
+        check("a valid timestamp", deployment(created_at("2026-01-01T00:00:00Z")), created_at("2026-01-01T00:00:00Z"));
+        check(
+            "a timestamp past the supported maximum",
+            deployment(created_at("9999-12-31T23:59:59Z")),
+            created_at("9999-12-30T22:00:00Z"),
+        );
+        check("an invalid timestamp", deployment(created_at("soon")), json!({}));
+
         let labels = json!({"metadata": {"labels": {"a": 7, "c": "d"}}});
-        check("one of many", with(labels), json!({"metadata": {"labels": {"a": "", "c": "d"}}}));
+        check("one invalid map value", deployment(labels), json!({"metadata": {"labels": {"a": "", "c": "d"}}}));
         let containers = |list: Value| spec(json!({"template": {"spec": {"containers": list}}}));
-        check("of a list", with(containers(json!([{"name": "c"}, 7]))), containers(json!([{"name": "c"}])));
+        check(
+            "one invalid list item",
+            deployment(containers(json!([{"name": "c"}, 7]))),
+            containers(json!([{"name": "c"}])),
+        );
     }
 
     /// Merges one document into another. Null removes a field.

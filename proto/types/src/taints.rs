@@ -72,8 +72,9 @@ mod tests {
         for text in ["gpu:NoSchedule", "example.com/pool=db:NoExecute", "a=b:PreferNoSchedule"] {
             assert_eq!(format(&parse(text).unwrap()), text);
         }
+
         assert_eq!(parse("a=:NoSchedule"), parse("a:NoSchedule"));
-        for (text, expect) in [
+        for (text, expected) in [
             ("gpu", "expected key"),
             ("gpu=1:noschedule", "expected key"),
             ("gpu:NoSchedule-", "expected key"),
@@ -81,7 +82,7 @@ mod tests {
             ("a b:NoSchedule", "invalid key"),
             ("a=b=c:NoSchedule", "invalid value"),
         ] {
-            assert!(parse(text).unwrap_err().starts_with(expect), "{text}");
+            assert!(parse(text).unwrap_err().starts_with(expected), "{text}");
         }
     }
 
@@ -97,9 +98,11 @@ mod tests {
                 ..Default::default()
             }
         };
+
         let taint =
             Taint { key: "k".into(), value: Some("v".into()), effect: "NoExecute".into(), ..Default::default() };
-        let check = |t: Toleration, expect| assert_eq!(tolerates(&t, &taint), expect, "{t:?}");
+        let check = |t: Toleration, expected| assert_eq!(tolerates(&t, &taint), expected, "{t:?}");
+
         check(toleration("k", "Equal", "v", "NoExecute"), true);
         check(toleration("k", "Equal", "w", "NoExecute"), false);
         check(toleration("k", "Equal", "v", "NoSchedule"), false);

@@ -162,14 +162,15 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn documents() {
-        let check = |value: Value, expect: &str| {
+    fn written_documents_parse_back_unchanged() {
+        let check = |value: Value, expected: &str| {
             let mut out = String::new();
             write(&value, &mut out);
-            assert_eq!(out, expect);
-            let back: Value = serde_yaml::from_str(&out).unwrap();
-            assert_eq!(back, value);
+            assert_eq!(out, expected);
+            let parsed: Value = serde_yaml::from_str(&out).unwrap();
+            assert_eq!(parsed, value);
         };
+
         check(
             json!({"kind": "L", "apiVersion": "v1", "items": [], "metadata": {"resourceVersion": "7"}}),
             "apiVersion: v1\nitems: []\nkind: L\nmetadata:\n  resourceVersion: \"7\"\n",

@@ -78,11 +78,11 @@ mod tests {
         let temp = skiff_test_support::temp_dir("archive");
         let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("into")).unwrap();
-        let check = |bytes: &[u8], expect: bool| {
+        let check = |bytes: &[u8], expected: bool| {
             fs::write(dir.join("file"), bytes).unwrap();
             let mut file = File::open(dir.join("file")).unwrap();
-            assert_eq!(is_archive(&mut file).ok(), Some(expect), "{:?}", &bytes[..bytes.len().min(10)]);
-            if expect {
+            assert_eq!(is_archive(&mut file).ok(), Some(expected), "{:?}", &bytes[..bytes.len().min(10)]);
+            if expected {
                 unpack(&file, &dir.join("into")).unwrap();
                 assert_eq!(fs::read_to_string(dir.join("into/a")).unwrap(), "x");
                 fs::remove_file(dir.join("into/a")).unwrap();

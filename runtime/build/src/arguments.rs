@@ -154,22 +154,25 @@ mod tests {
     use crate::dockerfile::Dockerfile;
 
     #[test]
-    fn scopes_before_the_first_stage() {
-        let given = BTreeMap::from([
+    fn global_arguments_are_declared_before_the_first_stage() {
+        let build_args = BTreeMap::from([
             ("A".to_owned(), "given".to_owned()),
             ("X".into(), "1".into()),
             ("no_proxy".into(), "*".into()),
         ]);
-        let mut arguments = Arguments::new(given, "linux/amd64", '\\');
+        let mut arguments = Arguments::new(build_args, "linux/amd64", '\\');
         let file = Dockerfile::read("f", b"ARG A=1 B=$A C\nARG D=${B}-$TARGETARCH\nRUN x").unwrap();
+
         for instruction in &file.instructions[..2] {
             arguments.declare_global(instruction).unwrap();
         }
+
         let error = arguments.declare_global(&file.instructions[2]).unwrap_err().to_string();
         assert!(error.starts_with("f:3: only ARG"), "{error}");
         assert_eq!(arguments.expand("$A $B $C $D $TARGETPLATFORM").unwrap(), "given given  given-amd64 linux/amd64");
         assert_eq!(arguments.unused(&file.instructions), ["X"]);
         assert_eq!(arguments.proxies().collect::<Vec<_>>(), [("NO_PROXY", "*"), ("no_proxy", "*")]);
+
         // In a stage, `ARG` without a default inherits the global value.
         assert_eq!(arguments.value("B", None, &|_| None), Ok(Some("given".into())));
         assert_eq!(arguments.value("B", Some("own"), &|_| None), Ok(Some("own".into())));
@@ -177,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn platforms() {
-        let check = |platform: &str, expect| assert_eq!(architecture_of(platform).ok(), expect, "{platform}");
+    fn maps_supported_platforms_to_architectures() {
+        let check = |platform: &str, expected| assert_eq!(architecture_of(platform).ok(), expected, "{platform}");
         check("local", Some(skiff_runtime::image::architecture()));
         check("linux/s390x", Some("s390x"));
         check("linux/arm64/v8", Some("arm64"));

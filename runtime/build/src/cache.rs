@@ -193,12 +193,14 @@ mod tests {
             modified: 5,
             shared: None,
         };
+
         let source = |name: &str, entries: Vec<crate::tree::Entry>| Source {
             name: name.into(),
             parents: PathBuf::new(),
             is_directory: true,
             entries,
         };
+
         let file = |byte: u8| Kind::File(Some([byte; 32]));
         let lists = [
             vec![],
@@ -241,6 +243,7 @@ mod tests {
         ];
         keys.extend(steps.iter().map(|step| key(|key| key.step(step))));
         keys.extend([CacheKey::new("y", &[], None).finish(), CacheKey::new("x", &[], Some(1)).finish()]);
+
         assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), keys.len(), "{keys:?}");
         // Proxy variables do not affect the key.
         let proxy = RunStep { proxies: vec![("http_proxy".into(), "p".into())], ..RunStep::default() };
@@ -251,22 +254,25 @@ mod tests {
     fn invalidates_stale_entries() {
         let temp = skiff_test_support::temp_dir("cache");
         let dir = temp.path().join("dir");
-        let (cache, store) =
-            (Cache::open(&dir.join("cache")).unwrap(), ImageStore::open(&dir.join("images"), &[]).unwrap());
+        let cache = Cache::open(&dir.join("cache")).unwrap();
+        let store = ImageStore::open(&dir.join("images"), &[]).unwrap();
         let digest = skiff_runtime::image::Digest::of(b"x");
-        let gone = LayerRecord { diff_id: digest.clone(), blob: digest };
+        let missing_layer = LayerRecord { diff_id: digest.clone(), blob: digest };
         let entry =
             |layer, boot: Option<&str>| CacheEntry { layer, created: "t".into(), boot: boot.map(str::to_owned) };
-        let check = |entry: CacheEntry, expect: bool| {
+
+        let check = |entry: CacheEntry, expected: bool| {
             cache.put("k", &entry).unwrap();
-            assert_eq!(cache.get("k", &store), expect.then_some(entry));
+            assert_eq!(cache.get("k", &store), expected.then_some(entry));
         };
+
         check(entry(None, None), true);
         check(entry(None, Some(&skiff_runtime::boot_id())), true);
         check(entry(None, Some("another")), false);
-        check(entry(Some(gone.clone()), None), false);
+        check(entry(Some(missing_layer.clone()), None), false);
         assert_eq!(cache.get("other", &store), None);
+
         let layers: Vec<_> = cache.entries().unwrap().into_iter().filter_map(|(_, layer)| layer).collect();
-        assert_eq!(layers, [gone]);
+        assert_eq!(layers, [missing_layer]);
     }
 }

@@ -174,15 +174,21 @@ mod tests {
     fn preserves_base_configuration() {
         let text = r#"{"created":"2026-01-01T00:00:00Z","architecture":"amd64","os":"linux","config":{"Env":["A=1"],"Cmd":null,"Shell":["sh"],
             "Healthcheck":{"Test":["NONE"]},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":[]},"history":null}"#;
-        let mut read: Configuration = serde_json::from_str(text).unwrap();
-        read.config.set_variable("A", "2");
-        read.config.set_variable("AB", "3=4");
+        let mut configuration: Configuration = serde_json::from_str(text).unwrap();
+        configuration.config.set_variable("A", "2");
+        configuration.config.set_variable("AB", "3=4");
+
         assert_eq!(
-            (read.config.variable("A"), read.config.variable("AB"), read.config.variable("B")),
+            (
+                configuration.config.variable("A"),
+                configuration.config.variable("AB"),
+                configuration.config.variable("B")
+            ),
             (Some("2"), Some("3=4"), None)
         );
-        let written = String::from_utf8(read.document(&[]).unwrap()).unwrap();
-        let expect = r#"{"created":"2026-01-01T00:00:00Z","architecture":"amd64","os":"linux","config":{"Env":["A=2","AB=3=4"],"Healthcheck":{"Test":["NONE"]},"Shell":["sh"],"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":[]}}"#;
-        assert_eq!(written, expect);
+
+        let written = String::from_utf8(configuration.document(&[]).unwrap()).unwrap();
+        let expected = r#"{"created":"2026-01-01T00:00:00Z","architecture":"amd64","os":"linux","config":{"Env":["A=2","AB=3=4"],"Healthcheck":{"Test":["NONE"]},"Shell":["sh"],"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":[]}}"#;
+        assert_eq!(written, expected);
     }
 }

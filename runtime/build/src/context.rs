@@ -155,20 +155,26 @@ mod tests {
         for (name, text) in [("Dockerfile", "FROM a"), ("x.Dockerfile", "FROM b"), ("one", ""), ("two", "")] {
             fs::write(dir.join(name), text).unwrap();
         }
+
         fs::write(dir.join(".dockerignore"), "one\n*file").unwrap();
         fs::write(dir.join("x.Dockerfile.dockerignore"), "two").unwrap();
-        let there = |dockerfile: Option<&str>, name: &str| {
+        let is_included = |dockerfile: Option<&str>, name: &str| {
             let (context, _) =
                 BuildContext::open(&dir, dockerfile.map(|name| dir.join(name)).as_deref(), &dir).unwrap();
             context.tree().find(name, &Filter::default()).is_ok()
         };
-        assert_eq!([there(None, "one"), there(None, "two"), there(None, "Dockerfile")], [false, true, false]);
-        assert_eq!([there(Some("x.Dockerfile"), "one"), there(Some("x.Dockerfile"), "two")], [true, false]);
-        let why =
+
+        assert_eq!(
+            [is_included(None, "one"), is_included(None, "two"), is_included(None, "Dockerfile")],
+            [false, true, false]
+        );
+        assert_eq!([is_included(Some("x.Dockerfile"), "one"), is_included(Some("x.Dockerfile"), "two")], [true, false]);
+
+        let open_error =
             |dir: &Path, file: Option<&Path>| BuildContext::open(dir, file, Path::new("/none")).unwrap_err().message;
-        assert!(why(&dir.join("none"), None).contains("open the context"));
-        assert!(why(&dir.join("one"), None).contains("not a directory"));
-        assert!(why(&dir, Some(&dir.join("none"))).contains("name another with -f"));
+        assert!(open_error(&dir.join("none"), None).contains("open the context"));
+        assert!(open_error(&dir.join("one"), None).contains("not a directory"));
+        assert!(open_error(&dir, Some(&dir.join("none"))).contains("name another with -f"));
     }
 
     #[test]
@@ -184,6 +190,7 @@ mod tests {
             std::os::unix::fs::symlink(target, dir.join("Dockerfile")).unwrap();
             [None, Some(dir.join("Dockerfile"))].map(|file| BuildContext::open(&dir, file.as_deref(), &top).is_ok())
         };
+
         assert_eq!(opens(Path::new("../outside")), [false; 2]);
         assert_eq!(opens(&top.join("outside")), [false; 2]);
         assert_eq!(opens(Path::new("inside")), [true; 2]);

@@ -101,26 +101,27 @@ mod tests {
     fn detects_changed_file() {
         let temp = skiff_test_support::temp_dir("digests");
         let dir = temp.path().to_owned();
-        let (path, store) = (dir.join("a"), dir.join("digests"));
+        let path = dir.join("a");
+        let store = dir.join("digests");
         fs::write(&path, "a").unwrap();
-        let read = |path: &Path| fs::metadata(path).unwrap();
+        let stat = |path: &Path| fs::metadata(path).unwrap();
         let digests = DigestCache::open(&store);
-        digests.put(&read(&path), [1; 32]);
+        digests.put(&stat(&path), [1; 32]);
         digests.save().unwrap();
         // A file that was just written could change again undetected.
-        assert_eq!(DigestCache::open(&store).get(&read(&path)), None);
+        assert_eq!(DigestCache::open(&store).get(&stat(&path)), None);
 
         // The test binary is old enough, or soon will be.
-        let old = std::env::current_exe().unwrap();
-        while read(&old).ctime() + 3 > SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64 {
+        let old_file = std::env::current_exe().unwrap();
+        while stat(&old_file).ctime() + 3 > SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64 {
             std::thread::sleep(Duration::from_millis(50));
         }
-        digests.put(&read(&old), [2; 32]);
+        digests.put(&stat(&old_file), [2; 32]);
         digests.save().unwrap();
-        let again = DigestCache::open(&store);
-        assert_eq!((again.get(&read(&old)), again.get(&read(&path))), (Some([2; 32]), None));
+        let reopened = DigestCache::open(&store);
+        assert_eq!((reopened.get(&stat(&old_file)), reopened.get(&stat(&path))), (Some([2; 32]), None));
         // Unused entries are dropped.
         DigestCache::open(&store).save().unwrap();
-        assert_eq!(DigestCache::open(&store).get(&read(&old)), None);
+        assert_eq!(DigestCache::open(&store).get(&stat(&old_file)), None);
     }
 }

@@ -79,8 +79,8 @@ mod tests {
     fn error_shows_source_line() {
         let location = SourceLine { file: "Dockerfile".into(), line: 3, text: "RUNN make\u{1b}[2J".into() };
         let error = Error::new("there is no instruction RUNN").at(&location);
-        let other = error.clone().at(&SourceLine::default());
+        let relocated = error.clone().at(&SourceLine::default());
         assert_eq!(error.to_string(), "Dockerfile:3: there is no instruction RUNN\n     3 | RUNN make\u{fffd}[2J");
-        assert_eq!(error, other);
+        assert_eq!(error, relocated);
     }
 }

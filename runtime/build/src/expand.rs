@@ -206,10 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn words() {
-        let check = |text: &str, expect: &str| {
-            assert_eq!(Expander::new('\\', &value).word(text), Ok(expect.to_owned()), "{text}");
+    fn expands_variables_in_words() {
+        let check = |text: &str, expected: &str| {
+            assert_eq!(Expander::new('\\', &value).word(text), Ok(expected.to_owned()), "{text}");
         };
+
         check("$foo", "/bar");
         check("${foo}_x", "/bar_x");
         check("$foo_x.", ".");
@@ -221,7 +222,8 @@ mod tests {
         check("5$ $", "5$ $");
         check("$1x$?", "x");
         check("pa$$foo", "pafoo");
-        for (text, expect) in [
+
+        for (text, expected) in [
             ("${unset:-a b}", "a b"),
             ("${empty:-w}", "w"),
             ("${empty-w}", ""),
@@ -238,22 +240,23 @@ mod tests {
             ("${str/ba/fo}", "fooforbaz"),
             ("${str//ba/fo}", "fooforfoz"),
         ] {
-            check(text, expect);
+            check(text, expected);
         }
     }
 
     #[test]
     fn documents_keep_their_quotes() {
-        let got = Expander::new('\\', &value).document("a \"$foo\" '$foo' \\$foo \\n \\\\");
-        assert_eq!(got.as_deref(), Ok("a \"/bar\" '/bar' $foo \\n \\"));
+        let expanded = Expander::new('\\', &value).document("a \"$foo\" '$foo' \\$foo \\n \\\\");
+        assert_eq!(expanded.as_deref(), Ok("a \"/bar\" '/bar' $foo \\n \\"));
     }
 
     #[test]
     fn reports_expansion_errors() {
-        let check = |text: &str, expect: &str| {
+        let check = |text: &str, expected: &str| {
             let message = Expander::new('\\', &value).word(text).err().unwrap_or_default();
-            assert!(message.contains(expect), "{}: {message}", &text[..text.len().min(40)]);
+            assert!(message.contains(expected), "{}: {message}", &text[..text.len().min(40)]);
         };
+
         check("'a", "a ' is missing");
         check("\"a", "a \" is missing");
         check("${foo", "no such substitution");

@@ -103,19 +103,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_of_sources() {
-        let check = |source: &str, url: bool, repository: bool| {
+    fn recognizes_urls_and_git_repositories() {
+        for (source, url, repository) in [
+            ("a/b", false, false),
+            ("https://example.com/a.tar", true, false),
+            ("https://example.com/a.git#v1", true, true),
+            ("git@example.com:a/b", false, true),
+            ("http.txt", false, false),
+        ] {
             assert_eq!((is_url(source), is_repository(source)), (url, repository), "{source}");
-        };
-        check("a/b", false, false);
-        check("https://example.com/a.tar", true, false);
-        check("https://example.com/a.git#v1", true, true);
-        check("git@example.com:a/b", false, true);
-        check("http.txt", false, false);
+        }
     }
 
     #[tokio::test]
-    async fn files_from_a_server() {
+    async fn downloads_files_and_verifies_checksums() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -124,28 +125,30 @@ mod tests {
                 let mut request = [0; 1024];
                 let count = stream.read(&mut request).await.unwrap_or(0);
                 let found = request[..count].starts_with(b"GET /a.txt");
-                let answer = if found {
+                let response = if found {
                     "HTTP/1.1 200 OK\r\nLast-Modified: Sun, 06 Nov 1994 08:49:37 GMT\r\nContent-Length: 3\r\nConnection: close\r\n\r\nabc"
                 } else {
                     "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
                 };
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let _ = stream.write_all(response.as_bytes()).await;
             }
         });
         let temp = skiff_test_support::temp_dir("fetch");
         let dir = temp.path().to_owned();
-        let right = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        assert_eq!(fetch(&format!("http://{address}/a.txt"), Some(right), &dir).await.unwrap(), "a.txt");
+        let correct_digest = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+
+        assert_eq!(fetch(&format!("http://{address}/a.txt"), Some(correct_digest), &dir).await.unwrap(), "a.txt");
         let metadata = fs::metadata(dir.join("a.txt")).unwrap();
         let seconds = metadata.modified().unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
         assert_eq!((metadata.permissions().mode() & 0o777, seconds), (0o600, 784_111_777));
-        for (path, checksum, expect) in [
+
+        for (path, checksum, expected) in [
             ("a.txt", Some("sha256:0"), "it has the digest sha256:ba78"),
             ("b", None, "404"),
             ("", None, "no file name"),
         ] {
             let reason = fetch(&format!("http://{address}/{path}"), checksum, &dir).await.unwrap_err().message;
-            assert!(reason.contains(expect), "{reason}");
+            assert!(reason.contains(expected), "{reason}");
         }
     }
 }

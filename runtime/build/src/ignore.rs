@@ -111,14 +111,15 @@ mod tests {
 
     #[test]
     fn the_last_match_decides() {
-        let check = |text: &str, ignored: &[&str], kept: &[&str]| {
+        let check = |text: &str, ignored: &[&str], included: &[&str]| {
             let ignore = DockerIgnore::read(".dockerignore", text).unwrap();
-            for (paths, expect) in [(ignored, true), (kept, false)] {
+            for (paths, expected) in [(ignored, true), (included, false)] {
                 for path in paths {
-                    assert_eq!(ignore.ignores(Path::new(path)), expect, "{text:?} {path}");
+                    assert_eq!(ignore.ignores(Path::new(path)), expected, "{text:?} {path}");
                 }
             }
         };
+
         let reference = "# comment\n*/temp*\n*/*/temp*\ntemp?\n";
         check(
             reference,
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lines_are_named() {
+    fn errors_name_the_invalid_line() {
         let error = DockerIgnore::read(".dockerignore", "a\n[b\n").unwrap_err().to_string();
         assert!(error.starts_with(".dockerignore:2: ") && error.ends_with("| [b"), "{error}");
         assert!(DockerIgnore::read("f", "!").is_err());

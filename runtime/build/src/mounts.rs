@@ -165,18 +165,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts() {
-        let check = |text: &str, expect: Mount| assert_eq!(read(text, "/w"), Ok(expect), "{text}");
+    fn parses_every_mount_type() {
+        let check = |text: &str, expected: Mount| assert_eq!(read(text, "/w"), Ok(expected), "{text}");
         let bind = |from: Option<&str>, source: &str, target: &str, write| Mount::Bind {
             from: from.map(str::to_owned),
             source: source.into(),
             target: target.into(),
             write,
         };
+
         check("target=.", bind(None, "/", "/w", false));
         check("type=bind,from=build,source=/out,target=/x,rw", bind(Some("build"), "/out", "/x", true));
         check("target=/x,ro=false", bind(None, "/", "/x", true));
         check("src=a,dst=b/../c,readonly", bind(None, "a", "/w/c", false));
+
         let cache = |id: &str, sharing, mode| Mount::Cache {
             id: id.into(),
             target: "/c".into(),
@@ -185,9 +187,11 @@ mod tests {
             mode,
             owner: (0, 0),
         };
+
         check("type=cache,target=/c", cache("/c", Sharing::Shared, 0o755));
         check("type=cache,target=/c,id=x,sharing=locked,mode=1777", cache("x", Sharing::Locked, 0o1777));
         check("type=tmpfs,target=/t,size=64m", Mount::Tmpfs { target: "/t".into(), size_bytes: 64 << 20 });
+
         let secret = |target: Option<&str>, env: Option<&str>, required| Mount::Secret {
             id: "key".into(),
             target: target.map(str::to_owned),
@@ -196,6 +200,7 @@ mod tests {
             mode: 0o400,
             owner: (0, 0),
         };
+
         check("type=secret,id=key,required", secret(Some("/run/secrets/key"), None, true));
         check("type=secret,target=/root/key", secret(Some("/root/key"), None, false));
         check("type=secret,id=key,env=KEY", secret(None, Some("KEY"), false));
@@ -204,21 +209,22 @@ mod tests {
 
     #[test]
     fn rejects_unknown_options() {
-        let check = |text: &str, expect: &str| {
+        for (text, expected) in [
+            ("type=ssh", "type=secret"),
+            ("type=npipe", "one of bind"),
+            ("type=cache", "needs a target"),
+            ("target=/", "below /"),
+            ("type=cache,target=/c,from=x", "\"from\" is not supported"),
+            ("type=cache,target=/c,sharing=no", "one of shared"),
+            ("type=cache,target=/c,mode=9", "not a number"),
+            ("type=tmpfs,target=/t,size=1x", "not a size"),
+            ("type=tmpfs,target=/t,size=99999999999g", "not a size"),
+            ("type=secret", "id=NAME"),
+            ("type=secret,id=../x", "cannot be the name"),
+            ("target=/x,rw=maybe", "neither true nor false"),
+        ] {
             let message = read(text, "/").err().unwrap_or_default();
-            assert!(message.contains(expect), "{text}: {message}");
-        };
-        check("type=ssh", "type=secret");
-        check("type=npipe", "one of bind");
-        check("type=cache", "needs a target");
-        check("target=/", "below /");
-        check("type=cache,target=/c,from=x", "\"from\" is not supported");
-        check("type=cache,target=/c,sharing=no", "one of shared");
-        check("type=cache,target=/c,mode=9", "not a number");
-        check("type=tmpfs,target=/t,size=1x", "not a size");
-        check("type=tmpfs,target=/t,size=99999999999g", "not a size");
-        check("type=secret", "id=NAME");
-        check("type=secret,id=../x", "cannot be the name");
-        check("target=/x,rw=maybe", "neither true nor false");
+            assert!(message.contains(expected), "{text}: {message}");
+        }
     }
 }

@@ -153,41 +153,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
-        let check = |pattern: &str, path: &str, shallow: bool, deep: bool| {
+    fn glob_patterns_match_paths() {
+        for (pattern, path, shallow, deep) in [
+            ("a.txt", "a.txt", true, true),
+            ("a.txt", "abtxt", false, false),
+            ("*.txt", "b.txt", true, true),
+            ("*.txt", "d/b.txt", false, false),
+            ("**/*.txt", "d/e/b.txt", false, true),
+            ("**/*.txt", "b.txt", false, true),
+            ("**/*.txt", "d/b.txt", true, true),
+            ("d/**", "d/e/f", false, true),
+            ("a**/b", "a/x/b", false, true),
+            ("te?p", "temp", true, true),
+            ("te?p", "teäp", true, true),
+            ("te?p", "te/p", false, false),
+            ("arr[[]0].txt", "arr[0].txt", true, true),
+            ("[a-c]x", "bx", true, true),
+            ("[^a-c]x", "bx", false, false),
+            ("[^a]x", "/x", false, false),
+            ("[a\\-z]", "-", true, true),
+            ("[]a]", "]", true, true),
+            ("\\*", "*", true, true),
+            ("\\*", "x", false, false),
+            ("a(b)+", "a(b)+", true, true),
+        ] {
             let matches = |deep| PathPattern::new(pattern, deep).unwrap().matches(path.as_bytes());
             assert_eq!((matches(false), matches(true)), (shallow, deep), "{pattern} {path}");
-        };
-        check("a.txt", "a.txt", true, true);
-        check("a.txt", "abtxt", false, false);
-        check("*.txt", "b.txt", true, true);
-        check("*.txt", "d/b.txt", false, false);
-        check("**/*.txt", "d/e/b.txt", false, true);
-        check("**/*.txt", "b.txt", false, true);
-        check("**/*.txt", "d/b.txt", true, true);
-        check("d/**", "d/e/f", false, true);
-        check("a**/b", "a/x/b", false, true);
-        check("te?p", "temp", true, true);
-        check("te?p", "teäp", true, true);
-        check("te?p", "te/p", false, false);
-        check("arr[[]0].txt", "arr[0].txt", true, true);
-        check("[a-c]x", "bx", true, true);
-        check("[^a-c]x", "bx", false, false);
-        check("[^a]x", "/x", false, false);
-        check("[a\\-z]", "-", true, true);
-        check("[]a]", "]", true, true);
-        check("\\*", "*", true, true);
-        check("\\*", "x", false, false);
-        check("a(b)+", "a(b)+", true, true);
+        }
+
         assert!(PathPattern::new("[a", false).is_err());
         assert!(PathPattern::new("*", false).unwrap().matches(b"\xff\n"));
     }
 
     #[test]
-    fn values() {
-        let check = |value: &str, pattern: &str, how: Cut, expect: &str| {
-            assert_eq!(cut(value, pattern, how).unwrap(), expect, "{value} {pattern} {how:?}");
+    fn patterns_trim_and_replace_parts_of_values() {
+        let check = |value: &str, pattern: &str, mode: Cut, expected: &str| {
+            assert_eq!(cut(value, pattern, mode).unwrap(), expected, "{value} {pattern} {mode:?}");
         };
+
         check("foobarbaz", "f*b", Cut::Front { longest: false }, "arbaz");
         check("foobarbaz", "f*b", Cut::Front { longest: true }, "az");
         check("foobarbaz", "b*", Cut::Back { longest: false }, "foobar");
@@ -195,11 +198,13 @@ mod tests {
         check("foobarbaz", "x", Cut::Back { longest: true }, "foobarbaz");
         check("a.b.tar", ".?ar", Cut::Back { longest: false }, "a.b");
         check("a*b", "a\\*", Cut::Front { longest: false }, "b");
-        let check = |value: &str, pattern: &str, with: &str, all: bool, expect: &str| {
-            assert_eq!(replace(value, pattern, with, all).unwrap(), expect);
-        };
-        check("foobarbaz", "ba", "fo", false, "fooforbaz");
-        check("foobarbaz", "ba", "$0", true, "foo$0r$0z");
-        check("foobarbaz", "b?r", "", false, "foobaz");
+
+        for (value, pattern, replacement, all, expected) in [
+            ("foobarbaz", "ba", "fo", false, "fooforbaz"),
+            ("foobarbaz", "ba", "$0", true, "foo$0r$0z"),
+            ("foobarbaz", "b?r", "", false, "foobaz"),
+        ] {
+            assert_eq!(replace(value, pattern, replacement, all).unwrap(), expected);
+        }
     }
 }

@@ -148,37 +148,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners() {
+    fn resolves_owners_by_name_or_id() {
         let passwd = "root:x:0:0::/:\nbin:x:2:3::/:\n";
         let group = "root:x:0:\nmygroup:x:50:\n";
-        let check =
-            |text: &str, expect: Option<(u32, u32)>| assert_eq!(owner(text, passwd, group).ok(), expect, "{text}");
-        check("55:mygroup", Some((55, 50)));
-        check("bin", Some((2, 3)));
-        check("1", Some((1, 1)));
-        check("10:11", Some((10, 11)));
-        check("bin:", Some((2, 3)));
-        check(":mygroup", Some((0, 50)));
-        check("nobody", None);
-        check("1:none", None);
+        for (text, expected) in [
+            ("55:mygroup", Some((55, 50))),
+            ("bin", Some((2, 3))),
+            ("1", Some((1, 1))),
+            ("10:11", Some((10, 11))),
+            ("bin:", Some((2, 3))),
+            (":mygroup", Some((0, 50))),
+            ("nobody", None),
+            ("1:none", None),
+        ] {
+            assert_eq!(owner(text, passwd, group).ok(), expected, "{text}");
+        }
     }
 
     #[test]
-    fn modes() {
-        let check = |text: &str, mode: u32, directory: bool, expect: u32| {
-            assert_eq!(Mode::read(text).unwrap().apply(mode, directory), expect, "{text} {mode:o}");
-        };
-        check("755", 0o600, false, 0o755);
-        check("4755", 0o600, false, 0o4755);
-        check("+x", 0o644, false, 0o755);
-        check("u=rwX,go=rX", 0o600, false, 0o644);
-        check("u=rwX,go=rX", 0o700, false, 0o755);
-        check("u=rwX,go=rX", 0o600, true, 0o755);
-        check("g=u", 0o640, false, 0o660);
-        check("a-w+x", 0o666, false, 0o555);
-        check("u+s,+t", 0o755, false, 0o5755);
-        for wrong in ["", "999", "77777", "x", "u=rwz", "z+x", "u"] {
-            assert!(Mode::read(wrong).is_err(), "{wrong:?}");
+    fn applies_octal_and_symbolic_modes() {
+        for (text, mode, directory, expected) in [
+            ("755", 0o600, false, 0o755),
+            ("4755", 0o600, false, 0o4755),
+            ("+x", 0o644, false, 0o755),
+            ("u=rwX,go=rX", 0o600, false, 0o644),
+            ("u=rwX,go=rX", 0o700, false, 0o755),
+            ("u=rwX,go=rX", 0o600, true, 0o755),
+            ("g=u", 0o640, false, 0o660),
+            ("a-w+x", 0o666, false, 0o555),
+            ("u+s,+t", 0o755, false, 0o5755),
+        ] {
+            assert_eq!(Mode::read(text).unwrap().apply(mode, directory), expected, "{text} {mode:o}");
+        }
+
+        for invalid in ["", "999", "77777", "x", "u=rwz", "z+x", "u"] {
+            assert!(Mode::read(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -170,16 +170,18 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_target_needs() {
+    fn plans_only_the_stages_that_the_target_needs() {
         let file = "ARG v=3\nFROM base:$v AS Build\nRUN make\nFROM build AS test\nRUN check\nFROM scratch AS docs\nCOPY . .\n\
                     FROM scratch\nCOPY --from=build /out /\nRUN --mount=type=bind,from=2,target=/d x\nCOPY --from=other:1 /a /";
-        let check = |target: Option<&str>, expect: &[usize]| {
-            assert_eq!(plan(file, target).unwrap().needed, expect, "{target:?}")
+        let check = |target: Option<&str>, expected: &[usize]| {
+            assert_eq!(plan(file, target).unwrap().needed, expected, "{target:?}")
         };
+
         check(None, &[0, 2, 3]);
         check(Some("TEST"), &[0, 1]);
         check(Some("build"), &[0]);
         check(Some("2"), &[2]);
+
         let bases: Vec<_> = plan(file, None).unwrap().stages.into_iter().map(|stage| stage.base).collect();
         assert_eq!(bases, [Base::Image("base:3".into()), Base::Stage(0), Base::Scratch, Base::Scratch]);
     }
@@ -202,15 +204,16 @@ mod tests {
 
     #[test]
     fn rejects_invalid_plans() {
-        let check = |text: &str, target: Option<&str>, expect: &str| {
+        for (text, target, expected) in [
+            ("", None, "no FROM"),
+            ("RUN x\nFROM a", None, "f:1: only ARG may appear before"),
+            ("FROM $x", None, "f:1: $x is empty"),
+            ("FROM a AS b", Some("c"), "no stage \"c\" to build; there are b"),
+            ("FROM --platform=plan9/386 a", None, "plan9/386 is not supported"),
+            ("FROM a\nCOPY --from=$x /a /", None, "f:2: variables are not expanded in from"),
+        ] {
             let error = plan(text, target).err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(error.contains(expect), "{text:?}: {error}");
-        };
-        check("", None, "no FROM");
-        check("RUN x\nFROM a", None, "f:1: only ARG may appear before");
-        check("FROM $x", None, "f:1: $x is empty");
-        check("FROM a AS b", Some("c"), "no stage \"c\" to build; there are b");
-        check("FROM --platform=plan9/386 a", None, "plan9/386 is not supported");
-        check("FROM a\nCOPY --from=$x /a /", None, "f:2: variables are not expanded in from");
+            assert!(error.contains(expected), "{text:?}: {error}");
+        }
     }
 }

@@ -180,15 +180,16 @@ mod tests {
 
     #[tokio::test]
     async fn reports_output_by_line() {
-        let check = async |text: Vec<u8>, expect: &[usize]| {
+        let check = async |text: Vec<u8>, expected: &[usize]| {
             let reported = Mutex::new(Vec::new());
-            let tell = |event: BuildEvent<'_>| match event {
+            let on_event = |event: BuildEvent<'_>| match event {
                 BuildEvent::Output(line) => reported.lock().push(line.len()),
                 other => panic!("{other:?}"),
             };
-            report_output(Some(&text[..]), &tell).await;
-            assert_eq!(*reported.lock(), expect);
+            report_output(Some(&text[..]), &on_event).await;
+            assert_eq!(*reported.lock(), expected);
         };
+
         check(b"a\n\nbcd\nef".to_vec(), &[1, 0, 3, 2]).await;
         check(Vec::new(), &[]).await;
         check(vec![b'x'; LINE_BYTES_MAX + 5], &[LINE_BYTES_MAX, 5]).await;
@@ -207,11 +208,13 @@ mod tests {
             started_ms: 0,
             finished_ms: 0,
         };
+
         assert_eq!(check_exit(&state(0, 0, false)), Ok(()));
-        let check = |state: ContainerState, expect: &str| {
+        let check = |state: ContainerState, expected: &str| {
             let error = check_exit(&state).unwrap_err();
-            assert!(error.message.contains(expect) && error.exit_code == Some(state.exit_code), "{error}");
+            assert!(error.message.contains(expected) && error.exit_code == Some(state.exit_code), "{error}");
         };
+
         check(state(2, 0, false), "exit code 2");
         check(state(137, 9, false), "signal 9");
         check(state(137, 9, true), "memory");

@@ -93,19 +93,20 @@ mod tests {
 
     #[test]
     fn only_a_routable_address_on_the_same_device_replaces_the_old_one() {
-        let check = |device: &str, new: &str, expect: bool| {
+        for (device, new, expected) in [
+            ("eth0", "192.0.2.2", true),
+            ("eth0", "198.51.100.2", true),
+            ("eth1", "198.51.100.2", false),
+            ("lo", "10.43.0.10", false),
+            ("eth0", "169.254.3.4", false),
+            ("eth0", "2001:db8::1", false),
+        ] {
             let new: IpAddr = new.parse().unwrap();
             assert_eq!(
                 replaces(new, ("eth0", [192, 0, 2, 1].into()), &[(device.into(), new)]),
-                expect,
+                expected,
                 "{device} {new}"
             );
-        };
-        check("eth0", "192.0.2.2", true);
-        check("eth0", "198.51.100.2", true);
-        check("eth1", "198.51.100.2", false);
-        check("lo", "10.43.0.10", false);
-        check("eth0", "169.254.3.4", false);
-        check("eth0", "2001:db8::1", false);
+        }
     }
 }

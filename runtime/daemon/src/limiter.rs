@@ -139,15 +139,18 @@ mod tests {
     #[test]
     fn limits_each_source_and_the_total() {
         let limiter = Limiter::new("connections", 5, 2);
-        let from = |address: &str| limiter.try_acquire(source_of(address.parse().unwrap()));
-        let first = (from("192.0.2.1").unwrap(), from("::ffff:192.0.2.1").unwrap());
-        assert!(from("192.0.2.1").is_none(), "a mapped address is the same source");
-        let second = (from("2001:db8::1").unwrap(), from("2001:db8::2").unwrap());
-        assert!(from("2001:db8::3").is_none(), "a /64 is one source");
-        let third = from("192.0.2.2").unwrap();
-        assert!(from("192.0.2.3").is_none(), "five are in use");
+        let acquire = |address: &str| limiter.try_acquire(source_of(address.parse().unwrap()));
+        let first = (acquire("192.0.2.1").unwrap(), acquire("::ffff:192.0.2.1").unwrap());
+
+        assert!(acquire("192.0.2.1").is_none(), "a mapped address is the same source");
+        let second = (acquire("2001:db8::1").unwrap(), acquire("2001:db8::2").unwrap());
+        assert!(acquire("2001:db8::3").is_none(), "a /64 is one source");
+
+        let third = acquire("192.0.2.2").unwrap();
+        assert!(acquire("192.0.2.3").is_none(), "five are in use");
         drop(first);
-        assert!(from("192.0.2.1").is_some());
+        assert!(acquire("192.0.2.1").is_some());
+
         drop((second, third));
         assert_eq!((limiter.in_use(), limiter.counts.lock().by_source.len()), (0, 0));
     }

@@ -109,11 +109,13 @@ mod tests {
             "# HELP a_total A\n# TYPE a_total counter\na_total 12345678901\n"
         );
         assert!(family("b", "B", [(labels(&[("x", "\"\\\n")]), 0.5)]).ends_with("gauge\nb{x=\"\\\"\\\\\\n\"} 0.5\n"));
+
         let text = histogram(
             "c",
             "C",
             [(labels(&[("x", "y")]), Buckets { sum: 3.0, counts: vec![(1e-6, 0), (1.0, 2), (f64::INFINITY, 1)] })],
         );
+
         assert_eq!(text.matches("c_bucket").count(), 3, "{text}");
         assert!(text.contains("le=\"0.000001\"} 0\n"), "{text}");
         for line in ["c_bucket{x=\"y\",le=\"1\"} 2", "c_bucket{x=\"y\",le=\"+Inf\"} 3", "c_count{x=\"y\"} 3"] {

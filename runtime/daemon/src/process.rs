@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn busy_thread_polls_for_io() {
         const BUSY: u64 = 4;
-        let found = runtime(1).unwrap().block_on(async {
+        let sorted_waits = runtime(1).unwrap().block_on(async {
             // Everything runs on the runtime's single thread.
             let measured = tokio::spawn(async {
                 let turns = Arc::new(AtomicU64::new(0));
@@ -206,28 +206,29 @@ mod tests {
                         }
                     });
                 }
-                let (mut here, mut there) = tokio::net::UnixStream::pair().unwrap();
+                let (mut writer, mut reader) = tokio::net::UnixStream::pair().unwrap();
                 let mut waited = Vec::new();
                 for _ in 0..50 {
                     let receiving = tokio::spawn(async move {
-                        there.read_u8().await.unwrap();
-                        there
+                        reader.read_u8().await.unwrap();
+                        reader
                     });
                     // Wait until the reader is blocked.
-                    let begun = turns.load(Ordering::Relaxed);
-                    while turns.load(Ordering::Relaxed) < begun + 4 * BUSY {
+                    let turns_at_start = turns.load(Ordering::Relaxed);
+                    while turns.load(Ordering::Relaxed) < turns_at_start + 4 * BUSY {
                         reschedule().await;
                     }
-                    let sent = turns.load(Ordering::Relaxed);
-                    here.write_u8(1).await.unwrap();
-                    there = receiving.await.unwrap();
-                    waited.push(turns.load(Ordering::Relaxed) - sent);
+                    let turns_at_write = turns.load(Ordering::Relaxed);
+                    writer.write_u8(1).await.unwrap();
+                    reader = receiving.await.unwrap();
+                    waited.push(turns.load(Ordering::Relaxed) - turns_at_write);
                 }
                 waited.sort_unstable();
                 waited
             });
             measured.await.unwrap()
         });
-        assert!(found[25] <= 20, "turns of others until a byte was read: {found:?}");
+
+        assert!(sorted_waits[25] <= 20, "polls of other tasks until a byte was read: {sorted_waits:?}");
     }
 }

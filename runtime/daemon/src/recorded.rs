@@ -94,9 +94,11 @@ mod tests {
         durations.observe(&[("pod", "a")], Duration::from_secs(1));
         durations.observe(&[("pod", "b")], Duration::MAX);
         let text = durations.render();
+
         for line in [r#"{pod="a",le="0.5"} 0"#, r#"{pod="a",le="1"} 1"#, r#"{pod="b",le="+Inf"} 1"#] {
             assert!(text.contains(line), "{line} in {text}");
         }
+
         durations.forget("pod", "a");
         assert!(!durations.render().contains("\"a\"") && durations.render().contains("\"b\""));
     }

@@ -63,14 +63,18 @@ mod tests {
 
     #[test]
     fn holds_blob_for_an_hour() {
-        let (held, blob, now) = (PendingBlobs::default(), Digest::of(b"x"), Instant::now());
-        held.hold("a/b", &blob, now);
-        assert!(held.has("a/b", &blob) && !held.has("a/c", &blob));
-        assert!(held.is_held(&blob, now + PENDING_TTL / 2) && !held.is_held(&Digest::of(b"y"), now));
+        let pending = PendingBlobs::default();
+        let blob = Digest::of(b"x");
+        let now = Instant::now();
+        pending.hold("a/b", &blob, now);
+
+        assert!(pending.has("a/b", &blob) && !pending.has("a/c", &blob));
+        assert!(pending.is_held(&blob, now + PENDING_TTL / 2) && !pending.is_held(&Digest::of(b"y"), now));
+
         // Another use extends the retention.
-        held.hold("a/c", &blob, now + PENDING_TTL / 2);
-        held.prune(now + PENDING_TTL);
-        assert!(held.is_held(&blob, now + PENDING_TTL) && !held.has("a/b", &blob));
-        assert!(!held.is_held(&blob, now + PENDING_TTL * 2));
+        pending.hold("a/c", &blob, now + PENDING_TTL / 2);
+        pending.prune(now + PENDING_TTL);
+        assert!(pending.is_held(&blob, now + PENDING_TTL) && !pending.has("a/b", &blob));
+        assert!(!pending.is_held(&blob, now + PENDING_TTL * 2));
     }
 }

@@ -274,16 +274,18 @@ mod tests {
     #[test]
     fn large_manifests_wait_for_permit() {
         let permits = Semaphore::new(1);
-        let sent = |bytes: usize| {
+        let try_read = |bytes: usize| {
             read(body(vec![b' '; bytes]), &permits).now_or_never().map(|read| read.map(|(text, _)| text.len()))
         };
-        assert_eq!(sent(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
-        let taken = permits.try_acquire();
+
+        assert_eq!(try_read(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
+        let permit = permits.try_acquire();
         assert_eq!(
-            (sent(SMALL_MANIFEST_BYTES + 1), sent(SMALL_MANIFEST_BYTES)),
+            (try_read(SMALL_MANIFEST_BYTES + 1), try_read(SMALL_MANIFEST_BYTES)),
             (None, Some(Ok(SMALL_MANIFEST_BYTES)))
         );
-        drop(taken);
-        assert_eq!(sent(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
+
+        drop(permit);
+        assert_eq!(try_read(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
     }
 }

@@ -46,9 +46,11 @@ mod tests {
     fn paginates_lists() {
         let check = |query: &str, items: &[&str], next: Option<&str>| {
             let all = ["b", "a", "d", "c"].map(String::from).to_vec();
-            let expect = Page { items: items.iter().map(|i| (*i).to_owned()).collect(), next: next.map(String::from) };
-            assert_eq!(page(all, query), expect, "{query}");
+            let expected =
+                Page { items: items.iter().map(|i| (*i).to_owned()).collect(), next: next.map(String::from) };
+            assert_eq!(page(all, query), expected, "{query}");
         };
+
         check("", &["a", "b", "c", "d"], None);
         check("n=2", &["a", "b"], Some("n=2&last=b"));
         check("n=2&last=b", &["c", "d"], None);
@@ -56,6 +58,7 @@ mod tests {
         check("last=zz", &[], None);
         check("n=0", &[], None);
         check("n=x", &["a", "b", "c", "d"], None);
+
         assert_eq!(value("from=a%2Fb&mount=sha256%3A1", "from").as_deref(), Some("a/b"));
         assert_eq!(value("a=1%2&b=%zz", "b").as_deref(), Some("%zz"));
     }

@@ -46,9 +46,10 @@ mod tests {
 
     #[test]
     fn parses_range_header() {
-        let check = |header: Option<&str>, expect: Result<Option<Range<u64>>, ()>| {
-            assert_eq!(parse_range(header, 10), expect, "{header:?}");
+        let check = |header: Option<&str>, expected: Result<Option<Range<u64>>, ()>| {
+            assert_eq!(parse_range(header, 10), expected, "{header:?}");
         };
+
         check(None, Ok(None));
         check(Some("bytes=0-3"), Ok(Some(0..4)));
         check(Some("bytes=4-"), Ok(Some(4..10)));
@@ -62,19 +63,23 @@ mod tests {
         check(Some("bytes=+1-2"), Ok(None));
         check(Some("lines=0-3"), Ok(None));
         check(Some("bytes=0-18446744073709551615"), Ok(Some(0..10)));
+
         assert_eq!(parse_range(Some("bytes=0-"), 0), Err(()));
     }
 
     #[test]
     fn parses_content_range_header() {
-        let check =
-            |header: &str, expect: Option<(u64, u64)>| assert_eq!(parse_content_range(header), expect, "{header}");
-        check("0-9", Some((0, 10)));
-        check("bytes 10-19/20", Some((10, 10)));
-        check("bytes=10-19", Some((10, 10)));
-        check("9-0", None);
-        check("x", None);
-        check("0-18446744073709551615", None);
+        for (header, expected) in [
+            ("0-9", Some((0, 10))),
+            ("bytes 10-19/20", Some((10, 10))),
+            ("bytes=10-19", Some((10, 10))),
+            ("9-0", None),
+            ("x", None),
+            ("0-18446744073709551615", None),
+        ] {
+            assert_eq!(parse_content_range(header), expected, "{header}");
+        }
+
         assert_eq!(
             (received_range(0), received_range(1), received_range(10)),
             ("0-0".into(), "0-0".into(), "0-9".into())

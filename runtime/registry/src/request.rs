@@ -147,10 +147,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repositories() {
-        let check = |path: &str, expect: &str| {
-            assert_eq!(Repository::read(path).map(|found| found.family).unwrap_or_default(), expect, "{path}");
+    fn qualifies_valid_repository_names() {
+        let check = |path: &str, expected: &str| {
+            assert_eq!(Repository::read(path).map(|found| found.family).unwrap_or_default(), expected, "{path}");
         };
+
         check("web", "skiff.local/web");
         check("shop/web", "skiff.local/shop/web");
         check("skiff.local/shop/web", "skiff.local/shop/web");
@@ -158,24 +159,29 @@ mod tests {
         check("localhost/a", "localhost/a");
         check("a.b", "skiff.local/a.b");
         check("a__b/c--d/e_f", "skiff.local/a__b/c--d/e_f");
-        for bad in
+
+        for invalid in
             ["", "/", "a/", "/a", "A", "a..b", "a___b", "-a", "a-", "a._b", "a/../b", "a b", "ä", &"a".repeat(256)]
         {
-            check(bad, "");
+            check(invalid, "");
         }
     }
 
     #[test]
-    fn paths() {
+    fn each_route_requires_its_permission() {
         let hex = "a".repeat(64);
-        let check = |method: Method, path: &str, expect: &str| {
-            let asked = Route::read(&path.replace("@", &format!("sha256:{hex}")));
-            let got = match &asked {
-                Ok(asked) => format!("{:?}", asked.right(&method).map(|(right, of)| format!("{right:?} {}", of.path))),
-                Err(refusal) => format!("{:?}", refusal.code),
+        let check = |method: Method, path: &str, expected: &str| {
+            let route = Route::read(&path.replace("@", &format!("sha256:{hex}")));
+            let actual = match &route {
+                Ok(route) => format!(
+                    "{:?}",
+                    route.right(&method).map(|(right, repository)| format!("{right:?} {}", repository.path))
+                ),
+                Err(error) => format!("{:?}", error.code),
             };
-            assert_eq!(got.replace("Some(\"", "").replace("\")", ""), expect, "{method} {path}");
+            assert_eq!(actual.replace("Some(\"", "").replace("\")", ""), expected, "{method} {path}");
         };
+
         check(Method::GET, "/v2/", "None");
         check(Method::GET, "/v2", "None");
         check(Method::GET, "/v2/_catalog", "None");
@@ -187,6 +193,7 @@ mod tests {
         check(Method::POST, "/v2/a/blobs/uploads/", "Push a");
         check(Method::GET, "/v2/a/blobs/uploads/7", "Push a");
         check(Method::GET, "/v2/a/referrers/@", "Pull a");
+
         // Name components may equal protocol keywords.
         check(Method::GET, "/v2/blobs/tags/list", "Pull blobs");
         check(Method::GET, "/v2/manifests/manifests/1", "Pull manifests");

@@ -212,13 +212,16 @@ mod tests {
     fn one_namespace_cannot_take_all_uploads() {
         let temp = skiff_test_support::temp_dir("upload-shares");
         let dir = temp.path().join("dir");
-        let (store, uploads) = (ImageStore::open(&dir, &[]).unwrap(), Uploads::default());
+        let store = ImageStore::open(&dir, &[]).unwrap();
+        let uploads = Uploads::default();
         let begin = |path: &str| {
             uploads.begin(&format!("{LOCAL_REGISTRY}/{path}"), store.upload().unwrap(), Instant::now()).ok()
         };
         let ids: Vec<_> = (0..=NAMESPACE_UPLOADS_MAX).filter_map(|number| begin(&format!("a/{number}"))).collect();
+
         assert_eq!(ids.len(), NAMESPACE_UPLOADS_MAX);
         assert!(begin("b/web").is_some() && begin("web").is_some());
+
         uploads.end(&ids[0]);
         assert!(begin("a/web").is_some());
     }

@@ -165,45 +165,49 @@ mod tests {
 
     const UNIFIED: &str = "26 20 0:23 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate";
 
-    fn choose(mounts: &str, own: &str, controllers: &str, is_writable: bool) -> Result<Layout> {
-        Layout::choose(mounts, own, |_| UnifiedRoot { controllers: controllers.into(), is_writable })
+    fn choose(mounts: &str, membership: &str, controllers: &str, is_writable: bool) -> Result<Layout> {
+        Layout::choose(mounts, membership, |_| UnifiedRoot { controllers: controllers.into(), is_writable })
     }
 
     #[test]
     fn version_2_tree_is_outside_the_callers_cgroup() {
-        let check = |own: &str, is_writable: bool, expect: &str| {
-            let layout = choose(UNIFIED, own, "cpuset cpu io memory pids", is_writable).unwrap();
-            assert_eq!(layout.base.dirs, [(String::new(), PathBuf::from(expect))], "{own}");
-        };
-        check("0::/system.slice/skiff-agent.service", true, "/sys/fs/cgroup");
-        check("0::/user.slice/user-0.slice/session-1.scope", true, "/sys/fs/cgroup");
-        check("0::/openrc.skiff", true, "/sys/fs/cgroup");
-        check("0::/payload/skiff.leaf", false, "/sys/fs/cgroup/payload");
-        check("0::/../other", false, "/sys/fs/cgroup");
+        for (membership, is_writable, expected) in [
+            ("0::/system.slice/skiff-agent.service", true, "/sys/fs/cgroup"),
+            ("0::/user.slice/user-0.slice/session-1.scope", true, "/sys/fs/cgroup"),
+            ("0::/openrc.skiff", true, "/sys/fs/cgroup"),
+            ("0::/payload/skiff.leaf", false, "/sys/fs/cgroup/payload"),
+            ("0::/../other", false, "/sys/fs/cgroup"),
+        ] {
+            let layout = choose(UNIFIED, membership, "cpuset cpu io memory pids", is_writable).unwrap();
+            assert_eq!(layout.base.dirs, [(String::new(), PathBuf::from(expected))], "{membership}");
+        }
     }
 
     #[test]
     fn version_1_tree_leaves_systemd_units_only() {
-        let check = |mount_root: &str, own: &str, expect: &str| {
+        for (mount_root, membership, expected) in [
+            ("/", "/", ""),
+            ("/", "/system.slice/skiff-agent.service", ""),
+            ("/", "/lxc/a/system.slice/skiff-agent.service", "lxc/a"),
+            ("/", "/system.slice/ci.service/machine-1", "system.slice/ci.service/machine-1"),
+            ("/docker/x", "/docker/x/y", "y"),
+            ("/docker/x", "/elsewhere", ""),
+        ] {
             let mounts = format!(
                 "30 24 0:27 {mount_root} /cg/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                  32 24 0:29 / /cg/unified rw - cgroup2 cgroup2 rw"
             );
-            let layout = choose(&mounts, &format!("1:cpu,cpuacct:{own}\n0::/"), "", true).unwrap();
-            let expect = ["cpu", "cpuacct"].map(|name| (name.to_owned(), Path::new("/cg/cpu,cpuacct").join(expect)));
-            assert_eq!(layout.base, Cgroup { unified: false, dirs: expect.into() }, "{own}");
-        };
-        check("/", "/", "");
-        check("/", "/system.slice/skiff-agent.service", "");
-        check("/", "/lxc/a/system.slice/skiff-agent.service", "lxc/a");
-        check("/", "/system.slice/ci.service/machine-1", "system.slice/ci.service/machine-1");
-        check("/docker/x", "/docker/x/y", "y");
-        check("/docker/x", "/elsewhere", "");
+            let layout = choose(&mounts, &format!("1:cpu,cpuacct:{membership}\n0::/"), "", true).unwrap();
+            let expected =
+                ["cpu", "cpuacct"].map(|name| (name.to_owned(), Path::new("/cg/cpu,cpuacct").join(expected)));
+            assert_eq!(layout.base, Cgroup { unified: false, dirs: expected.into() }, "{membership}");
+        }
     }
 
     #[test]
     fn error_names_the_missing_controller() {
-        let error = |mounts: &str, have: &str| choose(mounts, "0::/", have, true).unwrap_err().to_string();
+        let error =
+            |mounts: &str, controllers: &str| choose(mounts, "0::/", controllers, true).unwrap_err().to_string();
         assert!(error(UNIFIED, "cpuset cpu io pids").contains("`cgroup_enable=memory`"));
         assert!(error(UNIFIED, "cpuset pids").contains("`cgroup_enable=cpu cgroup_enable=memory`"));
         assert!(error("", "").contains("mount one at /sys/fs/cgroup"));

@@ -523,12 +523,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_and_weights() {
-        let check = |shares: u64, expect: u64| assert_eq!(weight(shares), expect, "{shares}");
-        check(0, 1);
-        check(2, 1);
-        check(1024, 39);
-        check(262_144, 10_000);
+    fn converts_cpu_shares_to_weights() {
+        for (shares, expected) in [(0, 1), (2, 1), (1024, 39), (262_144, 10_000)] {
+            assert_eq!(weight(shares), expected, "{shares}");
+        }
     }
 
     #[test]
@@ -540,18 +538,20 @@ mod tests {
             ("cpu", &["cpu.shares", "cpu.cfs_period_us", "cpu.cfs_quota_us"]),
             ("memory", &["memory.limit_in_bytes", "memory.memsw.limit_in_bytes"]),
         ];
-        let check = |controller: &str, cpu_quota_us: i64, memory_bytes: u64, expect: &[(&str, &str)]| {
+
+        let check = |controller: &str, cpu_quota_us: i64, memory_bytes: u64, expected: &[(&str, &str)]| {
             fs::create_dir_all(&dir).unwrap();
-            let named = files.iter().find(|(name, _)| *name == controller).unwrap().1;
-            named.iter().for_each(|file| fs::write(dir.join(file), "").unwrap());
+            let file_names = files.iter().find(|(name, _)| *name == controller).unwrap().1;
+            file_names.iter().for_each(|file| fs::write(dir.join(file), "").unwrap());
             let group = Cgroup { unified: controller.is_empty(), dirs: vec![(controller.into(), dir.clone())] };
-            let wanted = Resources { cpu_shares: 1024, cpu_quota_us, memory_bytes, ..Resources::default() };
-            group.resize(&wanted).unwrap();
-            for (file, value) in expect {
+            let resources = Resources { cpu_shares: 1024, cpu_quota_us, memory_bytes, ..Resources::default() };
+            group.resize(&resources).unwrap();
+            for (file, value) in expected {
                 assert_eq!(fs::read_to_string(dir.join(file)).unwrap(), *value, "{file}");
             }
             skiff_tree::remove_dir_all(&dir).unwrap();
         };
+
         check("", 20_000, 4096, &[("cpu.weight", "39"), ("cpu.max", "20000 100000"), ("memory.max", "4096")]);
         check("", 0, 0, &[("cpu.weight", "39"), ("cpu.max", "max 100000"), ("memory.max", "max")]);
         check("", 0, 4096, &[("memory.swap.max", "0"), ("memory.oom.group", "")]);
@@ -564,13 +564,13 @@ mod tests {
 
     #[test]
     fn a_nested_cgroup_is_below_its_container() {
-        for (membership, expect) in [
+        for (membership, expected) in [
             ("0::/skiff/pod-a/c-0/init.scope\n", Some("init.scope")),
             ("1:name=systemd:/\n0::/../pod-a/c-0/a/b\n", Some("a/b")),
             ("0::/skiff/pod-a/c-0\n", None),
             ("0::/skiff/pod-b/c-0/init\n", None),
         ] {
-            assert_eq!(nested_path(Path::new("/cg/skiff/pod-a/c-0"), membership), expect, "{membership}");
+            assert_eq!(nested_path(Path::new("/cg/skiff/pod-a/c-0"), membership), expected, "{membership}");
         }
     }
 

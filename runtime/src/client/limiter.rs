@@ -35,7 +35,8 @@ mod tests {
         let limiter = ConcurrencyLimiter(Semaphore::new(1));
         let first = limiter.acquire().await;
         assert!(first.is_some());
-        assert!(limiter.acquire().await.is_none(), "the first one hangs");
+        assert!(limiter.acquire().await.is_none(), "the first permit is still held");
+
         drop(first);
         assert!(limiter.acquire().await.is_some());
     }

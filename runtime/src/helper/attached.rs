@@ -83,26 +83,32 @@ mod tests {
     /// A client that reads late gets more than a pipe holds, complete and in order.
     #[test]
     fn a_slow_client_loses_nothing() {
-        let ((mut out, a), (_err, b)) = (pair(), pair());
-        let mut client = AttachedClient::new([a, b]);
+        let (mut stdout_reader, stdout_writer) = pair();
+        let (_stderr_reader, stderr_writer) = pair();
+        let mut client = AttachedClient::new([stdout_writer, stderr_writer]);
         let sent: Vec<u8> = (0..300_000u32).map(|n| (n % 251) as u8).collect();
+
         assert!(client.send(0, &sent) && client.has_pending(0) && !client.has_pending(1));
         assert_eq!(client.waiting().count(), 1);
-        let mut got = vec![0; sent.len()];
-        let mut at = 0;
-        while at < got.len() {
-            at += out.read(&mut got[at..]).unwrap();
+
+        let mut received = vec![0; sent.len()];
+        let mut offset = 0;
+        while offset < received.len() {
+            offset += stdout_reader.read(&mut received[offset..]).unwrap();
             assert!(client.flush_all());
         }
-        assert!(got == sent && !client.has_pending(0));
+
+        assert!(received == sent && !client.has_pending(0));
     }
 
     #[test]
     fn drops_disconnected_client() {
-        let ((out, a), (_err, b)) = (pair(), pair());
-        let mut client = AttachedClient::new([a, b]);
+        let (stdout_reader, stdout_writer) = pair();
+        let (_stderr_reader, stderr_writer) = pair();
+        let mut client = AttachedClient::new([stdout_writer, stderr_writer]);
+
         assert!(client.send(0, b"x"));
-        drop(out);
+        drop(stdout_reader);
         assert!(!client.send(0, b"x"));
     }
 }

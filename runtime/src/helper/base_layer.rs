@@ -55,12 +55,17 @@ mod tests {
         let mount =
             |source: &str, target: &str| Mount { source: source.into(), target: target.into(), ..Mount::default() };
         let token = "/var/run/secrets/kubernetes.io/serviceaccount";
-        let check = |mounts: &[Mount], expect: [bool; 3]| {
+
+        let check = |mounts: &[Mount], expected: [bool; 3]| {
             let layer = open(&layers, mounts).unwrap();
-            let at = |path: &str| std::path::PathBuf::from(fd_path(&layer) + path);
-            assert_eq!([at("/etc").exists(), at("/etc/hosts").is_file(), at(token).is_dir()], expect);
-            assert!(at("/proc").is_dir());
+            let in_layer = |path: &str| std::path::PathBuf::from(fd_path(&layer) + path);
+            assert_eq!(
+                [in_layer("/etc").exists(), in_layer("/etc/hosts").is_file(), in_layer(token).is_dir()],
+                expected
+            );
+            assert!(in_layer("/proc").is_dir());
         };
+
         check(&[mount("/proc/version", "/etc/hosts"), mount("/proc", token)], [true; 3]);
         check(&[mount("/proc/version", "/etc/hostname")], [true, false, false]);
         check(&[mount("/proc", "/etc/hosts"), mount("/proc/version", token)], [false; 3]);

@@ -210,16 +210,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users() {
+    fn resolves_users_and_groups() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:Web:/srv:/bin/false\nnohome:x:7:7:::";
         let group = "root:x:0:\nwww:x:34:\nextra:x:50:root,web\n";
-        let check = |user: &str, uid: Option<u32>, gid: Option<u32>, expect: Option<(u32, u32, &[u32], &str)>| {
+        let check = |user: &str, uid: Option<u32>, gid: Option<u32>, expected: Option<(u32, u32, &[u32], &str)>| {
             let security = Security { user: user.into(), uid, gid, groups: vec![9], ..Security::default() };
-            let got = resolve(&security, passwd, group).ok();
-            let expect =
-                expect.map(|(uid, gid, groups, home)| User { uid, gid, groups: groups.to_vec(), home: home.into() });
-            assert_eq!(got, expect, "{user} {uid:?} {gid:?}");
+            let actual = resolve(&security, passwd, group).ok();
+            let expected =
+                expected.map(|(uid, gid, groups, home)| User { uid, gid, groups: groups.to_vec(), home: home.into() });
+            assert_eq!(actual, expected, "{user} {uid:?} {gid:?}");
         };
+
         check("", None, None, Some((0, 0, &[0, 9, 50], "/root")));
         check("web", None, None, Some((33, 34, &[9, 34, 50], "/srv")));
         check("33", None, None, Some((33, 34, &[9, 34, 50], "/srv")));
@@ -233,12 +234,17 @@ mod tests {
     }
 
     #[test]
-    fn capability_sets() {
-        let check = |add: &[&str], drop: &[&str], expect: Option<usize>| {
-            let own = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
-            let security = Security { add_capabilities: own(add), drop_capabilities: own(drop), ..Security::default() };
-            assert_eq!(capabilities(&security).ok().map(|set| set.len()), expect, "+{add:?} -{drop:?}");
+    fn adds_and_drops_capabilities() {
+        let check = |add: &[&str], drop: &[&str], expected: Option<usize>| {
+            let to_strings = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
+            let security = Security {
+                add_capabilities: to_strings(add),
+                drop_capabilities: to_strings(drop),
+                ..Security::default()
+            };
+            assert_eq!(capabilities(&security).ok().map(|set| set.len()), expected, "+{add:?} -{drop:?}");
         };
+
         check(&[], &[], Some(14));
         check(&["NET_ADMIN"], &[], Some(15));
         check(&["cap_net_admin"], &["CHOWN"], Some(14));
@@ -252,9 +258,11 @@ mod tests {
         let passwd = "big:x:4294967295:1::/:\nbiggroup:x:1:2147483648::/:\nmember:x:2:2::/:";
         let group = "huge:x:4294967295:member";
         let resolved = |user: &str| resolve(&Security { user: user.into(), ..Security::default() }, passwd, group);
+
         for user in ["4294967295", "2147483648", "5:4294967295", "big", "biggroup", "member", "5:huge"] {
             assert!(resolved(user).unwrap_err().contains("out of range"), "{user}");
         }
+
         assert_eq!(resolved("2147483647").unwrap().uid, ID_MAX);
     }
 }

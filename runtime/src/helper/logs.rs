@@ -129,15 +129,18 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     #[test]
-    fn times() {
-        let check = |secs: u64, expect: &str| assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(secs)), expect);
-        check(0, "1970-01-01T00:00:00.000000000Z");
-        check(951_782_400, "2000-02-29T00:00:00.000000000Z");
-        check(1_795_470_142, "2026-11-23T21:42:22.000000000Z");
+    fn formats_timestamps_with_nanoseconds() {
+        for (secs, expected) in [
+            (0, "1970-01-01T00:00:00.000000000Z"),
+            (951_782_400, "2000-02-29T00:00:00.000000000Z"),
+            (1_795_470_142, "2026-11-23T21:42:22.000000000Z"),
+        ] {
+            assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(secs)), expected);
+        }
     }
 
     #[test]
-    fn lines_parts_and_rotation() {
+    fn splits_oversized_lines_and_rotates_files() {
         let temp = skiff_test_support::temp_dir("log");
         let dir = temp.path().join("dir");
         let path = dir.join("0.log");
@@ -145,18 +148,22 @@ mod tests {
         let mut log = Log::open(&spec).unwrap();
         let mut pending = b"one\ntwo\nthr".to_vec();
         log.drain(Stream::Stdout, &mut pending, false).unwrap();
+
         assert_eq!(pending, b"thr");
         log.drain(Stream::Stderr, &mut pending, true).unwrap();
         let lines = |path: &std::path::Path| -> Vec<String> {
             let text = fs::read_to_string(path).unwrap();
             text.lines().map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
         };
+
         assert_eq!(lines(&path), ["stdout F one", "stdout F two", "stderr P thr"]);
-        let mut long = vec![b'x'; LINE_BYTES_MAX + 1];
-        log.drain(Stream::Stdout, &mut long, true).unwrap();
+        let mut oversized = vec![b'x'; LINE_BYTES_MAX + 1];
+        log.drain(Stream::Stdout, &mut oversized, true).unwrap();
         assert_eq!(lines(&dir.join("0.log.1")).len(), 3);
+
         let parts: Vec<String> = lines(&path).iter().map(|line| line.chars().take(9).collect()).collect();
         assert_eq!(parts, ["stdout P ", "stdout P "]);
+
         log.drain(Stream::Stdout, &mut b"again\n".to_vec(), false).unwrap();
         assert!(!dir.join("0.log.2").exists());
     }

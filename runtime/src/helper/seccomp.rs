@@ -86,15 +86,16 @@ mod tests {
     /// Each call has an argument that makes the kernel return EINVAL if the filter allows it.
     #[test]
     fn filter_returns_expected_errno() {
-        let check = |capabilities: &[Capability], call: i64, argument: i32, expect: i32| {
+        let check = |capabilities: &[Capability], call: i64, argument: i32, expected: i32| {
             let capabilities = capabilities.iter().copied().collect();
-            let answer = std::thread::spawn(move || {
+            let thread = std::thread::spawn(move || {
                 apply(&capabilities).unwrap();
                 // SAFETY: no pointers, and none of these calls succeeds.
                 crate::sys::check(unsafe { libc::syscall(call, i64::from(argument), 0_i64, 0_i64, 0_i64, 0_i64) })
             });
-            assert_eq!(answer.join().unwrap().unwrap_err().raw_os_error(), Some(expect), "{call} {argument:x}");
+            assert_eq!(thread.join().unwrap().unwrap_err().raw_os_error(), Some(expected), "{call} {argument:x}");
         };
+
         let admin = &[Capability::CAP_SYS_ADMIN];
         check(&[], libc::SYS_pidfd_open, 0, EINVAL);
         check(&[], libc::SYS_unshare, 1, EPERM);
@@ -110,6 +111,7 @@ mod tests {
         check(&[], libc::SYS_personality, libc::ADDR_NO_RANDOMIZE, EPERM);
         check(&[Capability::CAP_SYS_PTRACE], libc::SYS_pidfd_getfd, -1, libc::EBADF);
         check(&[], libc::SYS_clone, libc::CLONE_THREAD, EINVAL);
+
         for flag in [libc::CLONE_NEWUSER, libc::CLONE_NEWNET, libc::CLONE_NEWNS] {
             check(&[], libc::SYS_clone, libc::CLONE_THREAD | flag, EPERM);
             check(admin, libc::SYS_clone, libc::CLONE_THREAD | flag, EINVAL);
@@ -123,12 +125,12 @@ mod tests {
 
         for (cap, call) in [(Capability::CAP_BPF, libc::SYS_bpf), (Capability::CAP_PERFMON, libc::SYS_perf_event_open)]
         {
-            let answer = std::thread::spawn(move || {
+            let thread = std::thread::spawn(move || {
                 apply(&[cap].into()).unwrap();
                 // SAFETY: the kernel rejects the invalid first argument.
                 crate::sys::check(unsafe { libc::syscall(call, -1_i64, 0_i64, 0_i64, 0_i64, 0_i64) })
             });
-            assert_ne!(answer.join().unwrap().unwrap_err().raw_os_error(), Some(EPERM), "{cap}");
+            assert_ne!(thread.join().unwrap().unwrap_err().raw_os_error(), Some(EPERM), "{cap}");
         }
     }
 }

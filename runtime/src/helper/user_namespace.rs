@@ -157,9 +157,10 @@ mod tests {
     fn ranges_are_exclusive() {
         let temp = skiff_test_support::temp_dir("ranges");
         let ranges = temp.path().join("ranges");
-        let taken = ["a", "a", "a", "b"].map(|pod| reserve_range(&ranges, pod));
-        let mut roots = taken.map(|taken| taken.unwrap().0);
+        let reserved = ["a", "a", "a", "b"].map(|pod| reserve_range(&ranges, pod));
+        let mut roots = reserved.map(|reserved| reserved.unwrap().0);
         roots.sort_unstable();
-        assert!(roots[0] >= FIRST_ID && roots.windows(2).all(|two| two[0] + IDS <= two[1]), "{roots:?}");
+
+        assert!(roots[0] >= FIRST_ID && roots.windows(2).all(|pair| pair[0] + IDS <= pair[1]), "{roots:?}");
     }
 }

@@ -107,14 +107,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests() {
+    fn computes_and_parses_sha256_digests() {
         let empty = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
         assert_eq!(Digest::of(b"").as_str(), empty);
-        let check = |text: &str, expect: bool| assert_eq!(Digest::parse(text).is_ok(), expect, "{text}");
+        let check = |text: &str, expected: bool| assert_eq!(Digest::parse(text).is_ok(), expected, "{text}");
         check(empty, true);
         check("sha256:00", false);
         check("sha512:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", false);
         check(&empty.to_uppercase(), false);
+
         let mut hashing = Hashing::new(&b"abc"[..]);
         io::copy(&mut hashing, &mut io::sink()).unwrap();
         assert_eq!(hashing.finish().1, Digest::of(b"abc"));

@@ -27,10 +27,11 @@ mod tests {
 
     #[test]
     fn a_document_has_a_bounded_number_of_parts() {
-        let check = |entry: &str, count: usize, expect: bool| {
+        let check = |entry: &str, count: usize, expected: bool| {
             let text = format!(r#"{{"manifests":[{}]}}"#, vec![entry; count].join(","));
-            assert_eq!(decode::<Manifest>(text.as_bytes()).is_ok(), expect, "{count} of {entry}");
+            assert_eq!(decode::<Manifest>(text.as_bytes()).is_ok(), expected, "{count} of {entry}");
         };
+
         let entry = r#"{"mediaType":"m","digest":"d","size":1,"platform":{"os":"linux","architecture":"amd64"}}"#;
         check(entry, 20_000, true);
         check("{}", 70_000, false);

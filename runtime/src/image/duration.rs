@@ -33,20 +33,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
-        let check = |text: &str, expect: Option<u64>| {
-            assert_eq!(read(text), expect.map(Duration::from_millis), "{text}");
-        };
-        check("30s", Some(30_000));
-        check("1m30s", Some(90_000));
-        check("1.5h", Some(5_400_000));
-        check("1ms", Some(1));
-        check("0s", Some(0));
-        check("0", Some(0));
-        check("30", None);
-        check("", None);
-        check("s", None);
-        check("1x", None);
-        check("99999999999999h", None);
+    fn parses_durations_with_units() {
+        for (text, expected) in [
+            ("30s", Some(30_000)),
+            ("1m30s", Some(90_000)),
+            ("1.5h", Some(5_400_000)),
+            ("1ms", Some(1)),
+            ("0s", Some(0)),
+            ("0", Some(0)),
+            ("30", None),
+            ("", None),
+            ("s", None),
+            ("1x", None),
+            ("99999999999999h", None),
+        ] {
+            assert_eq!(read(text), expected.map(Duration::from_millis), "{text}");
+        }
     }
 }

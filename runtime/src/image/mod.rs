@@ -189,6 +189,7 @@ mod tests {
         let text = r#"{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":null,"Entrypoint":["/a"],
             "User":null,"WorkingDir":null,"StopSignal":null,"Labels":null,"Volumes":{"/data":{}},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":["sha256:0"]}}"#;
         let blob: ConfigBlob = serde_json::from_str(text).unwrap();
+
         assert_eq!(blob.config.env_pairs(), [("PATH".to_owned(), "/bin".to_owned())]);
         assert!(blob.config.cmd.is_empty());
         assert_eq!(blob.config.volumes.len(), 1);
@@ -196,15 +197,16 @@ mod tests {
 
     #[test]
     fn the_baseline_variant_is_chosen() {
-        let check = |architecture: &str, variants: &[&str], expect: &str| {
+        let check = |architecture: &str, variants: &[&str], expected: &str| {
             let entry = |variant: &&str| {
                 let platform =
                     Platform { architecture: architecture.into(), os: "linux".into(), variant: (*variant).into() };
                 Descriptor { digest: (*variant).into(), platform: Some(platform), ..Descriptor::default() }
             };
             let entries: Vec<_> = variants.iter().map(entry).collect();
-            assert_eq!(choose_for(&entries, architecture).unwrap().digest, expect);
+            assert_eq!(choose_for(&entries, architecture).unwrap().digest, expected);
         };
+
         check("amd64", &["v4", "v2", ""], "");
         check("amd64", &["v4", "v1", ""], "v1");
         check("amd64", &["v4", "v2"], "v2");

@@ -111,11 +111,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
-        let check = |text: &str, expect: &str| {
-            let got = ImageName::parse(text).map(|name| name.to_string()).unwrap_or_default();
-            assert_eq!(got, expect, "{text}");
+    fn normalizes_valid_image_names() {
+        let check = |text: &str, expected: &str| {
+            let normalized = ImageName::parse(text).map(|name| name.to_string()).unwrap_or_default();
+            assert_eq!(normalized, expected, "{text}");
         };
+
         let digest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
         check("nginx", "docker.io/library/nginx:latest");
         check("nginx:1.27", "docker.io/library/nginx:1.27");

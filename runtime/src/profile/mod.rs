@@ -345,6 +345,7 @@ mod tests {
             // SAFETY: getppid looks at no argument.
             crate::sys::check(unsafe { libc::syscall(libc::SYS_getppid, first, second) })
         };
+
         std::thread::spawn(call).join().unwrap().err().and_then(|error| error.raw_os_error()).unwrap_or(0)
     }
 
@@ -359,13 +360,14 @@ mod tests {
                 assert_eq!(errno(&rules, 0, argument), if holds(argument) { 7 } else { 8 }, "{op} {argument:x}");
             }
         };
-        check("EQ", |it| it == VALUE);
-        check("NE", |it| it != VALUE);
-        check("GT", |it| it > VALUE);
-        check("GE", |it| it >= VALUE);
-        check("LT", |it| it < VALUE);
-        check("LE", |it| it <= VALUE);
-        check("MASKED_EQ", |it| it & VALUE == 4 << 32 | 5);
+
+        check("EQ", |argument| argument == VALUE);
+        check("NE", |argument| argument != VALUE);
+        check("GT", |argument| argument > VALUE);
+        check("GE", |argument| argument >= VALUE);
+        check("LT", |argument| argument < VALUE);
+        check("LE", |argument| argument <= VALUE);
+        check("MASKED_EQ", |argument| argument & VALUE == 4 << 32 | 5);
     }
 
     #[test]
@@ -373,8 +375,8 @@ mod tests {
         let denied = [9, 0, 2, 3, 5, 6, 7, 12];
         let program = allow_except(denied.to_vec());
         for number in 0..15 {
-            let mut at = 0;
-            while let Instruction(code, yes, no, value) = program[at]
+            let mut counter = 0;
+            while let Instruction(code, jump_true, jump_false, value) = program[counter]
                 && code != BPF_RET as u16
             {
                 let holds = match u32::from(code) & !BPF_JMP {
@@ -382,21 +384,25 @@ mod tests {
                     BPF_JGE => number >= value,
                     _ => number > value,
                 };
-                at += 1 + usize::from(if holds { yes } else { no });
+                counter += 1 + usize::from(if holds { jump_true } else { jump_false });
             }
-            assert_eq!(program[at] == failure(libc::EPERM), denied.contains(&number), "{number}");
+            assert_eq!(program[counter] == failure(libc::EPERM), denied.contains(&number), "{number}");
         }
     }
 
     #[test]
     fn combines_rules() {
-        let is = |index: u32, value: u64| json!({"index": index, "op": "SCMP_CMP_EQ", "value": value});
-        let check = |rules: &[Value], expect: [i32; 4]| {
-            assert_eq!([(1, 1), (1, 2), (2, 2), (3, 3)].map(|(a, b)| errno(rules, a, b)), expect, "{rules:?}");
+        let argument_equals = |index: u32, value: u64| json!({"index": index, "op": "SCMP_CMP_EQ", "value": value});
+        let check = |rules: &[Value], expected: [i32; 4]| {
+            assert_eq!([(1, 1), (1, 2), (2, 2), (3, 3)].map(|(a, b)| errno(rules, a, b)), expected, "{rules:?}");
         };
-        check(&[deny(7, json!([is(0, 1), is(1, 2)]))], [0, 7, 0, 0]);
-        check(&[deny(7, json!([is(0, 1), is(0, 3)]))], [7, 7, 0, 7]);
-        check(&[json!({"names": ["getppid"], "action": "SCMP_ACT_ALLOW"}), deny(7, json!([is(0, 2)]))], [0, 0, 7, 0]);
+
+        check(&[deny(7, json!([argument_equals(0, 1), argument_equals(1, 2)]))], [0, 7, 0, 0]);
+        check(&[deny(7, json!([argument_equals(0, 1), argument_equals(0, 3)]))], [7, 7, 0, 7]);
+        check(
+            &[json!({"names": ["getppid"], "action": "SCMP_ACT_ALLOW"}), deny(7, json!([argument_equals(0, 2)]))],
+            [0, 0, 7, 0],
+        );
     }
 
     #[test]

@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn syscall_numbers_match_libc() {
         let calls = numbers();
-        let check = |name: &str, expect: i64| assert_eq!(i64::from(calls[name]), expect, "{name}");
+        let check = |name: &str, expected: i64| assert_eq!(i64::from(calls[name]), expected, "{name}");
         check("read", libc::SYS_read);
         check("execve", libc::SYS_execve);
         check("rseq", libc::SYS_rseq);

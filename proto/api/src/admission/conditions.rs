@@ -155,19 +155,19 @@ mod tests {
 
     impl Authorizer for Roles {
         fn authorize(&self, subject: &Subject, check: &AccessCheck) -> AuthorizationDecision {
-            let what = match &check.path {
+            let action = match &check.path {
                 Some(path) => format!("{} {path}", check.verb),
                 None => format!("{} {}/{}", check.verb, check.resource, check.namespace),
             };
-            let who = match subject {
+            let requester = match subject {
                 Subject::Requester => "alice".to_string(),
                 Subject::ServiceAccount { namespace, name } => format!("{namespace}:{name}"),
             };
             let is_allowed = matches!(
-                (who.as_str(), what.as_str()),
+                (requester.as_str(), action.as_str()),
                 (_, "get /healthz") | ("alice", "get pods/shop") | ("ci:builder", "create pods/shop")
             );
-            AuthorizationDecision { is_allowed, reason: format!("{who} wants to {what}") }
+            AuthorizationDecision { is_allowed, reason: format!("{requester} wants to {action}") }
         }
     }
 
@@ -184,18 +184,24 @@ mod tests {
 
     #[test]
     fn all_conditions_must_hold() {
-        let check =
-            |expressions: &[&str], expect: MatchOutcome| assert_eq!(evaluate(expressions), expect, "{expressions:?}");
+        let check = |expressions: &[&str], expected: MatchOutcome| {
+            assert_eq!(evaluate(expressions), expected, "{expressions:?}")
+        };
+
         check(&[], MatchOutcome::Matches);
         check(&["object.spec.replicas == 3", "oldObject == null"], MatchOutcome::Matches);
         check(&["'devs' in request.userInfo.groups && request.namespace == 'shop'"], MatchOutcome::Matches);
         check(&["!has(request.subResource)", "request.operation == 'DELETE'"], MatchOutcome::NoMatch("b".into()));
+
         // A false condition takes precedence over an error.
         check(&["object.none", "false"], MatchOutcome::NoMatch("b".into()));
-        let told = "expression 'object.none == 1' resulted in error: no such key: none";
-        check(&["object.none == 1", "true"], MatchOutcome::Error(told.into()));
-        let both = format!("[{told}, expression 'object.other == 1' resulted in error: no such key: other]");
-        check(&["object.none == 1", "object.other == 1"], MatchOutcome::Error(both));
+        let message = "expression 'object.none == 1' resulted in error: no such key: none";
+        check(&["object.none == 1", "true"], MatchOutcome::Error(message.into()));
+
+        let combined_message =
+            format!("[{message}, expression 'object.other == 1' resulted in error: no such key: other]");
+        check(&["object.none == 1", "object.other == 1"], MatchOutcome::Error(combined_message));
+
         let undeclared = "compilation error: compilation failed: ERROR: <input>:1:1: undeclared reference to 'params' (in container '')\n | params.x\n | ^";
         check(&["params.x"], MatchOutcome::Error(undeclared.into()));
         assert!(matches!(evaluate(&["namespaceObject == null"]), MatchOutcome::Error(_)));
@@ -213,7 +219,9 @@ mod tests {
         ] {
             assert_eq!(evaluate(&[expression]), MatchOutcome::Matches, "{expression}");
         }
-        let told = "expression 'authorizer.path('').check('get').allowed()' resulted in error: path must not be empty";
-        assert_eq!(evaluate(&["authorizer.path('').check('get').allowed()"]), MatchOutcome::Error(told.into()));
+
+        let message =
+            "expression 'authorizer.path('').check('get').allowed()' resulted in error: path must not be empty";
+        assert_eq!(evaluate(&["authorizer.path('').check('get').allowed()"]), MatchOutcome::Error(message.into()));
     }
 }

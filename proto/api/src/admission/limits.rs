@@ -189,23 +189,27 @@ mod tests {
         let range = json!({"spec": {"limits": [{"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "1", "memory": "1Gi"}}]}});
         let mut filled = pod(json!({"requests": {"cpu": "2"}}));
         fill(&mut filled, &range);
+
         assert_eq!(
             filled.pointer("/spec/containers/0/resources"),
             Some(&json!({"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"cpu": "1"}}))
         );
-        let note = "LimitRanger plugin set: memory request for container c; cpu limit for container c";
-        assert_eq!(meta::annotation(&filled, ANNOTATION), Some(note));
-        let once = filled.clone();
+
+        let annotation = "LimitRanger plugin set: memory request for container c; cpu limit for container c";
+        assert_eq!(meta::annotation(&filled, ANNOTATION), Some(annotation));
+
+        let filled_once = filled.clone();
         fill(&mut filled, &range);
-        assert_eq!(filled, once);
+        assert_eq!(filled, filled_once);
     }
 
     #[test]
-    fn bounds() {
+    fn reports_every_violated_bound() {
         let range = json!({"spec": {"limits": [
             {"type": "Container", "max": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "2"}},
             {"type": "Pod", "min": {"cpu": "1"}}]}});
-        let check = |resources: Value, expect: &[&str]| assert_eq!(violations(&pod(resources), &range), expect);
+        let check = |resources: Value, expected: &[&str]| assert_eq!(violations(&pod(resources), &range), expected);
+
         check(json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}), &[]);
         check(
             json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "3"}}),

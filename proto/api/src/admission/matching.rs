@@ -111,29 +111,34 @@ mod tests {
             Kind::new("apps", "v1beta2", "Deployment"),
             Kind::new("", "v1", "Namespace").cluster(),
         ]);
-        let check = |rule: Value, policy: &str, attributes: (&str, &str, &str), expect: Option<&str>| {
+
+        let check = |rule: Value, policy: &str, attributes: (&str, &str, &str), expected: Option<&str>| {
             let (operation, resource, namespace) = attributes;
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
             let (group, version) = if resource == "namespaces" { ("", "v1") } else { ("apps", "v1") };
             let kind = kinds.by_resource(group, version, resource).expect("a kind of this test");
             let attributes = AdmissionAttributes { operation, kind: &kind, subresource, namespace, name: "web" };
             let found = matching_kind(std::slice::from_ref(&rule), policy, &attributes, &kinds);
-            assert_eq!(found.map(|kind| kind.api_version()).as_deref(), expect, "{rule} {attributes:?}");
+            assert_eq!(found.map(|kind| kind.api_version()).as_deref(), expected, "{rule} {attributes:?}");
         };
-        let rule = |operations: &str, version: &str, resources: &str, more: Value| {
+
+        let rule = |operations: &str, version: &str, resources: &str, overrides: Value| {
             let mut rule = json!({"operations": [operations], "apiGroups": ["*"], "apiVersions": [version], "resources": [resources]});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| rule[key] = value.clone());
+            overrides.as_object().into_iter().flatten().for_each(|(key, value)| rule[key] = value.clone());
             rule
         };
+
         let create = ("CREATE", "deployments", "shop");
         check(rule("*", "*", "*", json!({})), "Exact", create, Some("apps/v1"));
         check(rule("CREATE", "v1", "deployments", json!({})), "Exact", create, Some("apps/v1"));
         check(rule("UPDATE", "v1", "deployments", json!({})), "Exact", create, None);
         check(rule("CREATE", "v1", "pods", json!({})), "Equivalent", create, None);
-        // By another version.
+
+        // The rule names another version of the resource.
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "Exact", create, None);
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "Equivalent", create, Some("apps/v1beta2"));
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "", create, Some("apps/v1beta2"));
+
         // Subresources must be listed explicitly.
         let scale = ("UPDATE", "deployments/scale", "shop");
         check(rule("UPDATE", "*", "*", json!({})), "", scale, None);
@@ -142,6 +147,7 @@ mod tests {
         check(rule("UPDATE", "*", "deployments/*", json!({})), "", scale, Some("apps/v1"));
         check(rule("UPDATE", "*", "deployments/status", json!({})), "", scale, None);
         check(rule("CREATE", "*", "deployments/*", json!({})), "", create, Some("apps/v1"));
+
         // Scopes. A Namespace is cluster-scoped.
         let namespace = ("CREATE", "namespaces", "shop");
         check(rule("*", "*", "*", json!({"scope": "Cluster"})), "", create, None);
@@ -149,7 +155,8 @@ mod tests {
         check(rule("*", "*", "*", json!({"scope": "Cluster"})), "", namespace, Some("v1"));
         check(rule("*", "*", "*", json!({"scope": "Namespaced"})), "", namespace, None);
         check(rule("*", "*", "*", json!({"scope": "*"})), "", namespace, Some("v1"));
-        // Names, in policies.
+
+        // Policies can also match by resource name.
         check(rule("*", "*", "*", json!({"resourceNames": ["web"]})), "", create, Some("apps/v1"));
         check(rule("*", "*", "*", json!({"resourceNames": ["db"]})), "", create, None);
     }
@@ -157,13 +164,16 @@ mod tests {
     #[test]
     fn matches_selectors() {
         let object = json!({"metadata": {"labels": {"tier": "web"}}});
-        let check = |selector: Value, expect: bool| assert_eq!(selects(&selector, &object), expect, "{selector}");
-        check(Value::Null, true);
-        check(json!({}), true);
-        check(json!({"matchLabels": {}}), true);
-        check(json!({"matchLabels": {"tier": "web"}}), true);
-        check(json!({"matchLabels": {"tier": "db"}}), false);
-        check(json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]}), true);
-        check(json!({"matchExpressions": [{"key": "tier", "operator": "Sometimes"}]}), false);
+        for (selector, expected) in [
+            (Value::Null, true),
+            (json!({}), true),
+            (json!({"matchLabels": {}}), true),
+            (json!({"matchLabels": {"tier": "web"}}), true),
+            (json!({"matchLabels": {"tier": "db"}}), false),
+            (json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]}), true),
+            (json!({"matchExpressions": [{"key": "tier", "operator": "Sometimes"}]}), false),
+        ] {
+            assert_eq!(selects(&selector, &object), expected, "{selector}");
+        }
     }
 }

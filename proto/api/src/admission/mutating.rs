@@ -152,11 +152,13 @@ mod tests {
     #[test]
     fn json_patch_is_atomic() {
         let object = json!({"data": {"a": "1"}});
-        let check = |steps: Value, expect: Result<Value, &str>| match (apply_patch(&object, steps.clone()), expect) {
-            (Ok(found), Ok(expect)) => assert_eq!(found, expect, "{steps}"),
-            (Err(found), Err(expect)) => assert!(found.contains(expect), "{steps}: {found}"),
+        let check = |steps: Value, expected: Result<Value, &str>| match (apply_patch(&object, steps.clone()), expected)
+        {
+            (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{steps}"),
+            (Err(found), Err(expected)) => assert!(found.contains(expected), "{steps}: {found}"),
             (found, _) => panic!("{steps}: {found:?}"),
         };
+
         let add = json!({"op": "add", "path": "/data/b", "value": "2"});
         let test = |value: &str| json!({"op": "test", "path": "/data/a", "value": value});
         check(json!([]), Ok(object.clone()));
@@ -164,6 +166,7 @@ mod tests {
         check(json!([add, test("2"), add]), Ok(object.clone()));
         check(json!([add, {"op": "remove", "path": "/none"}, test("1")]), Err("JSON Patch: "));
         check(json!({}), Err("should evaluate to array"));
+
         let double = |n: usize| json!({"op": "copy", "from": "/data", "path": format!("/data/c{n}")});
         check((0..60).map(double).collect(), Err("the copy operations of a JSON patch"));
     }

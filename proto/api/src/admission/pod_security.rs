@@ -604,15 +604,15 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    fn check(level: &str, spec: Value, expect: &[&str]) {
+    fn check(level: &str, spec: Value, expected: &[&str]) {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
         let policy = SecurityPolicy::of(&namespace, "enforce");
         let found = policy.violations(&json!({"spec": spec}));
-        assert_eq!(found.iter().map(|v| v.reason.as_str()).collect::<Vec<_>>(), expect, "{spec}");
+        assert_eq!(found.iter().map(|v| v.reason.as_str()).collect::<Vec<_>>(), expected, "{spec}");
     }
 
     #[test]
-    fn levels() {
+    fn each_level_reports_its_violations() {
         let plain = json!({"containers": [{"name": "c"}]});
         check("privileged", json!({"hostNetwork": true, "containers": [{"name": "c"}]}), &[]);
         check("baseline", plain.clone(), &[]);
@@ -632,20 +632,22 @@ mod tests {
                 "containers": [{"name": "c", "ports": [{"hostPort": 80}], "securityContext": {"privileged": true}}]}),
             &["host namespaces", "hostPath volumes", "hostPort", "privileged"],
         );
-        let good = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
+
+        let restricted_context = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
         check(
             "restricted",
             json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
-                "containers": [{"name": "c", "securityContext": good}]}),
+                "containers": [{"name": "c", "securityContext": restricted_context}]}),
             &[],
         );
     }
 
     #[test]
-    fn describe() {
+    fn violation_message_names_the_policy_and_containers() {
         let policy = SecurityPolicy { level: Level::Restricted, version: "latest".into() };
         let pod = json!({"spec": {"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
             "containers": [{"name": "a"}, {"name": "b"}]}});
+
         assert_eq!(
             policy.describe(&policy.violations(&pod)),
             "PodSecurity \"restricted:latest\": allowPrivilegeEscalation != false (containers \"a\", \"b\" must set \

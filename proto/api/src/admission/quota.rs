@@ -348,10 +348,10 @@ mod tests {
         json!({"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"hard": hard, "used": used}})
     }
 
-    fn check(quota: &Value, resource: &str, object: Value, expect: Result<Option<Value>, &str>) {
+    fn check(quota: &Value, resource: &str, object: Value, expected: Result<Option<Value>, &str>) {
         let kind = kinds::by_resource("", "v1", resource).expect(resource);
         let after = charge(quota, &kind, &object, None).map(|q| q.map(|q| q["status"]["used"].clone()));
-        assert_eq!(after.map_err(String::from), expect.map_err(String::from));
+        assert_eq!(after.map_err(String::from), expected.map_err(String::from));
     }
 
     #[test]
@@ -359,15 +359,17 @@ mod tests {
         let mut full = quota(json!({"pods": "1"}), json!({"pods": "1"}));
         full["spec"]["scopes"] = json!(["Terminating"]);
         let pods = kinds::by_resource("", "v1", "pods").expect("pods");
-        let (old, new) = (json!({"spec": {}}), json!({"spec": {"activeDeadlineSeconds": 5}}));
-        assert!(charge(&full, &pods, &new, Some(&old)).is_err_and(|why| why.0.starts_with("exceeded quota")));
+        let old = json!({"spec": {}});
+        let new = json!({"spec": {"activeDeadlineSeconds": 5}});
+
+        assert!(charge(&full, &pods, &new, Some(&old)).is_err_and(|error| error.0.starts_with("exceeded quota")));
         assert_eq!(charge(&full, &pods, &new, Some(&new)), Ok(None));
     }
 
     #[test]
     fn pods_are_in_the_scopes_that_describe_them() {
-        let check = |spec: Value, expect: &[&str]| {
-            let all = [
+        let check = |spec: Value, expected: &[&str]| {
+            let scopes = [
                 "Terminating",
                 "NotTerminating",
                 "BestEffort",
@@ -375,57 +377,63 @@ mod tests {
                 "PriorityClass",
                 "CrossNamespacePodAffinity",
             ];
-            let found = all.into_iter().filter(|scope| pod_in_scope(&json!({"spec": spec}), scope, "Exists", &[]));
-            assert_eq!(found.collect::<Vec<_>>(), expect, "{spec}");
+            let found = scopes.into_iter().filter(|scope| pod_in_scope(&json!({"spec": spec}), scope, "Exists", &[]));
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{spec}");
         };
-        let near = |term: Value| json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+
+        let with_affinity = |term: Value| json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
         check(json!({"activeDeadlineSeconds": 5}), &["Terminating", "BestEffort"]);
         check(json!({"containers": [{"resources": {"requests": {"cpu": "1"}}}]}), &["NotTerminating", "NotBestEffort"]);
         check(json!({"priorityClassName": "high"}), &["NotTerminating", "BestEffort", "PriorityClass"]);
-        check(near(json!({"topologyKey": "k"})), &["NotTerminating", "BestEffort"]);
-        check(near(json!({"namespaces": ["other"]})), &["NotTerminating", "BestEffort", "CrossNamespacePodAffinity"]);
+        check(with_affinity(json!({"topologyKey": "k"})), &["NotTerminating", "BestEffort"]);
+        check(
+            with_affinity(json!({"namespaces": ["other"]})),
+            &["NotTerminating", "BestEffort", "CrossNamespacePodAffinity"],
+        );
     }
 
     #[test]
     fn claims_are_in_the_scope_of_their_classes() {
         let claim = |spec: &str, current: &str| json!({"spec": {"volumeAttributesClassName": spec}, "status": {"currentVolumeAttributesClassName": current}});
-        let check = |claim: &Value, operator: &str, values: &[&str], expect: bool| {
+        let check = |claim: &Value, operator: &str, values: &[&str], expected: bool| {
             let values: Vec<Value> = values.iter().map(|value| json!(value)).collect();
             let found = claim_in_scope(claim, "VolumeAttributesClass", operator, &values);
-            assert_eq!(found, expect, "{claim} {operator} {values:?}");
+            assert_eq!(found, expected, "{claim} {operator} {values:?}");
         };
-        for (one, other) in [("gold", "gold"), ("gold", ""), ("silver", "gold")] {
-            check(&claim(one, other), "In", &["gold"], true);
+
+        for (desired_class, current_class) in [("gold", "gold"), ("gold", ""), ("silver", "gold")] {
+            check(&claim(desired_class, current_class), "In", &["gold"], true);
         }
+
         check(&claim("silver", ""), "In", &["gold"], false);
         check(&claim("silver", ""), "NotIn", &["gold"], true);
         check(&claim("", ""), "NotIn", &["gold"], true);
         check(&claim("", ""), "DoesNotExist", &[], true);
         check(&claim("silver", ""), "Exists", &[], true);
+
         assert!(!claim_in_scope(&claim("gold", ""), "BestEffort", "Exists", &[]));
     }
 
     #[test]
     fn pending_resize_counts_the_larger_value() {
-        let check = |requested: &str, has: &str, reason: &str, expect: &str| {
+        for (requested, allocated, reason, expected) in
+            [("2", "1", "", "2"), ("1", "2", "", "2"), ("2", "1", "Deferred", "2"), ("9", "1", "Infeasible", "1")]
+        {
             let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]}, "status": {
                 "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
-                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}});
+                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": allocated}}]}});
             let mut used = Usage::new();
             pod_usage(&pod, &mut used);
-            assert_eq!(used["requests.cpu"].to_string(), expect, "{requested} {has} {reason}");
-        };
-        check("2", "1", "", "2");
-        check("1", "2", "", "2");
-        check("2", "1", "Deferred", "2");
-        check("9", "1", "Infeasible", "1");
+            assert_eq!(used["requests.cpu"].to_string(), expected, "{requested} {allocated} {reason}");
+        }
     }
 
     #[test]
     fn charges_usage_against_quota() {
-        let one = quota(json!({"secrets": "1"}), json!({"secrets": "0"}));
-        check(&one, "secrets", json!({}), Ok(Some(json!({"secrets": "1"}))));
-        check(&one, "configmaps", json!({}), Ok(None));
+        let unused = quota(json!({"secrets": "1"}), json!({"secrets": "0"}));
+        check(&unused, "secrets", json!({}), Ok(Some(json!({"secrets": "1"}))));
+        check(&unused, "configmaps", json!({}), Ok(None));
+
         let full = quota(json!({"secrets": "1"}), json!({"secrets": "1"}));
         check(
             &full,
@@ -433,34 +441,36 @@ mod tests {
             json!({}),
             Err("exceeded quota: q, requested: secrets=1, used: secrets=1, limited: secrets=1"),
         );
+
         let cpu = quota(json!({"requests.cpu": "1"}), json!({"requests.cpu": "0"}));
         let pod = |resources: Value| json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
         check(&cpu, "pods", pod(json!({})), Err("failed quota: q: must specify requests.cpu for: c"));
         check(&cpu, "pods", pod(json!({"requests": {"cpu": "250m"}})), Ok(Some(json!({"requests.cpu": "250m"}))));
+
         let uncounted = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "0"}}, "status": {}});
         check(&uncounted, "secrets", json!({}), Ok(None));
     }
 
     #[test]
     fn every_form_of_a_request_is_charged() {
-        let check = |group: &str, resource: &str, object: &Value, name: &str, expect: &str| {
+        let check = |group: &str, resource: &str, object: &Value, name: &str, expected: &str| {
             let used = usage(&kinds::by_resource(group, "v1", resource).expect(resource), object);
-            assert_eq!(used.get(name).map(Quantity::to_string).unwrap_or_default(), expect, "{name}");
+            assert_eq!(used.get(name).map(Quantity::to_string).unwrap_or_default(), expected, "{name}");
         };
 
         let gpus = |count: i64| json!({"deviceClassName": "gpu", "count": count});
-        let all = json!({"deviceClassName": "nic", "allocationMode": "All"});
-        let claim = json!({"spec": {"devices": {"requests": [{"exactly": gpus(2)}, {"firstAvailable": [gpus(4), all, gpus(1)]}]}}});
+        let all_nics = json!({"deviceClassName": "nic", "allocationMode": "All"});
+        let claim = json!({"spec": {"devices": {"requests": [{"exactly": gpus(2)}, {"firstAvailable": [gpus(4), all_nics, gpus(1)]}]}}});
         check("resource.k8s.io", "resourceclaims", &claim, "gpu.deviceclass.resource.k8s.io/devices", "6");
         check("resource.k8s.io", "resourceclaims", &claim, "requests.deviceclass.resource.kubernetes.io/nic", "32");
 
         let resources = json!({"requests": {"cpu": "1", "hugepages-2Mi": "4Mi"}, "limits": {"cpu": "2"}});
         let pod =
             json!({"spec": {"overhead": {"cpu": "1", "memory": "1Mi"}, "containers": [{"resources": resources}]}});
-        for (name, expect) in
+        for (name, expected) in
             [("cpu", "2"), ("limits.cpu", "3"), ("memory", "1Mi"), ("limits.memory", ""), ("hugepages-2Mi", "4Mi")]
         {
-            check("", "pods", &pod, name, expect);
+            check("", "pods", &pod, name, expected);
         }
 
         let ports = json!([{"port": 1, "nodePort": 30001}, {"port": 2}]);

@@ -219,7 +219,7 @@ mod tests {
     fn review_has_requested_and_converted_kinds() {
         let kind = kinds::by_resource("apps", "v1", "deployments").expect("a kind");
         let none = Value::Null;
-        let mut question = ReviewRequest {
+        let mut review_request = ReviewRequest {
             uid: "u",
             shown_as: &kind,
             kind: &kind,
@@ -233,15 +233,17 @@ mod tests {
             is_dry_run: true,
             options: &none,
         };
-        let review = question.review("v1");
+
+        let review = review_request.review("v1");
         assert_eq!(review["apiVersion"], "admission.k8s.io/v1");
         let request = review["request"].as_object().expect("a request");
         assert_eq!(request["kind"], json!({"group": "apps", "version": "v1", "kind": "Deployment"}));
         assert_eq!(request["resource"], json!({"group": "apps", "version": "v1", "resource": "deployments"}));
         assert_eq!((&request["oldObject"], &request["dryRun"]), (&Value::Null, &json!(true)));
         assert!(!request.contains_key("subResource"));
-        question.subresource = "scale";
-        let review = question.review("v1beta1");
+
+        review_request.subresource = "scale";
+        let review = review_request.review("v1beta1");
         assert_eq!(review["request"]["kind"], json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}));
         assert_eq!(
             (&review["apiVersion"], &review["request"]["subResource"]),
@@ -256,72 +258,87 @@ mod tests {
 
     #[test]
     fn parses_allow_and_deny() {
-        let check = |response: Value, expect: Result<(), (u16, &str)>| {
-            let found = read("v1", false, response.clone()).expect("an answer").verdict;
+        let check = |response: Value, expected: Result<(), (u16, &str)>| {
+            let found = read("v1", false, response.clone()).expect("a valid response").verdict;
             let found = found.as_ref().map_err(|status| (status.code(), status.message.as_str()));
-            assert_eq!(found.copied(), expect, "{response}");
+            assert_eq!(found.copied(), expected, "{response}");
         };
-        let no = |status: Value| json!({"uid": "u", "allowed": false, "status": status});
+
+        let denial = |status: Value| json!({"uid": "u", "allowed": false, "status": status});
         check(json!({"uid": "u", "allowed": true}), Ok(()));
-        check(no(Value::Null), Err((400, "admission webhook \"w.x.y\" denied the request without explanation")));
+        check(denial(Value::Null), Err((400, "admission webhook \"w.x.y\" denied the request without explanation")));
         check(
-            no(json!({"code": 200, "reason": "Why"})),
+            denial(json!({"code": 200, "reason": "Why"})),
             Err((400, "admission webhook \"w.x.y\" denied the request: Why")),
         );
         check(
-            no(json!({"code": 403, "message": "no", "reason": "Why"})),
+            denial(json!({"code": 403, "message": "no", "reason": "Why"})),
             Err((403, "admission webhook \"w.x.y\" denied the request: no")),
         );
-        let more = json!({"uid": "u", "allowed": true, "warnings": ["old"], "auditAnnotations": {"k": "v"}});
-        let parse_review = read("v1", false, more).expect("an answer");
+
+        let with_warnings = json!({"uid": "u", "allowed": true, "warnings": ["old"], "auditAnnotations": {"k": "v"}});
+        let parsed = read("v1", false, with_warnings).expect("a valid response");
         assert_eq!(
-            (parse_review.warnings, parse_review.annotations),
+            (parsed.warnings, parsed.annotations),
             (vec!["old".to_owned()], vec![("w.x.y/k".into(), "v".into())])
         );
     }
 
     #[test]
     fn rejects_invalid_responses() {
-        let check = |version: &str, mutates: bool, response: Value, expect: Result<Option<&[u8]>, &str>| {
-            let found = read(version, mutates, response.clone()).map(|parse_review| parse_review.patch);
-            let expect = expect.map(|patch| patch.map(<[u8]>::to_vec));
+        let check = |version: &str, mutates: bool, response: Value, expected: Result<Option<&[u8]>, &str>| {
+            let found = read(version, mutates, response.clone()).map(|parsed| parsed.patch);
+            let expected = expected.map(|patch| patch.map(<[u8]>::to_vec));
             assert_eq!(
                 found,
-                expect.map_err(|cause| format!("received invalid webhook response: {cause}")),
+                expected.map_err(|cause| format!("received invalid webhook response: {cause}")),
                 "{response}"
             );
         };
-        let yes = |more: Value| {
+
+        let approval = |overrides: Value| {
             let mut response = json!({"uid": "u", "allowed": true});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| response[key] = value.clone());
+            overrides.as_object().into_iter().flatten().for_each(|(key, value)| response[key] = value.clone());
             response
         };
+
         check("v1", true, Value::Null, Err("webhook response was absent"));
-        check("v1", true, yes(json!({"uid": "x"})), Err("expected response.uid=\"u\", got \"x\""));
-        check("v1beta1", true, yes(json!({"uid": ""})), Ok(None));
-        check("v1", true, yes(json!({"patch": "W10=", "patchType": "JSONPatch"})), Ok(Some(b"[]")));
-        check("v1beta1", true, yes(json!({"patch": "W10="})), Ok(Some(b"[]")));
+        check("v1", true, approval(json!({"uid": "x"})), Err("expected response.uid=\"u\", got \"x\""));
+        check("v1beta1", true, approval(json!({"uid": ""})), Ok(None));
+        check("v1", true, approval(json!({"patch": "W10=", "patchType": "JSONPatch"})), Ok(Some(b"[]")));
+        check("v1beta1", true, approval(json!({"patch": "W10="})), Ok(Some(b"[]")));
         check(
             "v1",
             true,
-            yes(json!({"patch": "W10="})),
+            approval(json!({"patch": "W10="})),
             Err("webhook returned response.patch but not response.patchType"),
         );
         check(
             "v1",
             true,
-            yes(json!({"patchType": "JSONPatch"})),
+            approval(json!({"patchType": "JSONPatch"})),
             Err("webhook returned response.patchType but not response.patch"),
         );
-        check("v1", true, yes(json!({"patch": "W10=", "patchType": "Merge"})), Err("unsupported patch type \"Merge\""));
+        check(
+            "v1",
+            true,
+            approval(json!({"patch": "W10=", "patchType": "Merge"})),
+            Err("unsupported patch type \"Merge\""),
+        );
         check(
             "v1",
             false,
-            yes(json!({"patch": "W10=", "patchType": "JSONPatch"})),
+            approval(json!({"patch": "W10=", "patchType": "JSONPatch"})),
             Err("validating webhook may not return response.patch"),
         );
-        check("v1", true, yes(json!({"patch": "?", "patchType": "JSONPatch"})), Err("response.patch is not base64"));
-        let garbage = ReviewCall { webhook: "w", uid: "u", version: "v1", mutates: true }.read(b"<html>").unwrap_err();
-        assert!(garbage.0.starts_with("failed to call webhook: "), "{garbage}");
+        check(
+            "v1",
+            true,
+            approval(json!({"patch": "?", "patchType": "JSONPatch"})),
+            Err("response.patch is not base64"),
+        );
+
+        let error = ReviewCall { webhook: "w", uid: "u", version: "v1", mutates: true }.read(b"<html>").unwrap_err();
+        assert!(error.0.starts_with("failed to call webhook: "), "{error}");
     }
 }

@@ -87,19 +87,23 @@ mod tests {
 
     #[test]
     fn warns_about_unknown_fields() {
-        let check = |expression: &str, expect: Option<&str>| {
+        let check = |expression: &str, expected: Option<&str>| {
             let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments", "deployments/scale"]});
             let policy = json!({"spec": {"matchConstraints": {"resourceRules": [rule]}, "variables": [{"name": "n", "expression": "object.spec.replicas"}],
                 "validations": [{"expression": expression}]}});
             let found = warnings(&policy, crate::kinds::builtin());
-            let errors = found.first().map(|one| one["warning"].as_str().unwrap_or_default().to_string());
-            match expect {
-                None => assert_eq!(errors, None, "{expression}"),
-                Some(values) => {
-                    assert!(errors.as_ref().is_some_and(|errors| errors.contains(values)), "{expression}: {errors:?}")
+            let message = found.first().map(|warning| warning["warning"].as_str().unwrap_or_default().to_string());
+            match expected {
+                None => assert_eq!(message, None, "{expression}"),
+                Some(fragment) => {
+                    assert!(
+                        message.as_ref().is_some_and(|message| message.contains(fragment)),
+                        "{expression}: {message:?}"
+                    )
                 }
             }
         };
+
         check("object.spec.replicas > 1 && object.metadata.labels['a'] == 'b'", None);
         check(
             "object.spec.template.spec.containers.all(c, c.image.startsWith('x') && !has(c.resources.limits.cpu))",

@@ -190,49 +190,55 @@ mod tests {
 
     fn evaluate(spec: Value) -> PolicyResult {
         let policy = ValidatingPolicy::read(&json!({"metadata": {"name": "p"}, "spec": spec}));
-        let (object, request) = (json!({"spec": {"replicas": 3}}), json!({"operation": "CREATE"}));
+        let object = json!({"spec": {"replicas": 3}});
+        let request = json!({"operation": "CREATE"});
         let authorizer: Arc<dyn Authorizer> = Arc::new(DenyAll);
-        let seen = AdmissionInput { object: &object, old: &Value::Null, request: &request, authorizer: &authorizer };
-        policy.evaluate(&mut AdmissionScope::of(&seen), &Value::Null, &Value::Null)
+        let input = AdmissionInput { object: &object, old: &Value::Null, request: &request, authorizer: &authorizer };
+        policy.evaluate(&mut AdmissionScope::of(&input), &Value::Null, &Value::Null)
     }
 
     #[test]
     fn failure_uses_best_available_message() {
-        let check = |parts: Value, expect: &str| {
+        let check = |overrides: Value, expected: &str| {
             let mut validation = json!({"expression": "object.spec.replicas > 3"});
-            for (key, value) in parts.as_object().into_iter().flatten() {
+            for (key, value) in overrides.as_object().into_iter().flatten() {
                 validation[key] = value.clone();
             }
             let found = evaluate(json!({"validations": [{"expression": "true"}, validation]})).failures;
-            let expect = ValidationFailure { message: expect.into(), reason: "Invalid".into(), index: 1 };
-            assert_eq!(found, [expect], "{parts}");
+            let expected = ValidationFailure { message: expected.into(), reason: "Invalid".into(), index: 1 };
+            assert_eq!(found, [expected], "{overrides}");
         };
+
         check(json!({}), "failed expression: object.spec.replicas > 3");
         check(json!({"message": " more! "}), "more!");
         check(json!({"message": "more!", "messageExpression": "'not ' + string(object.spec.replicas)"}), "not 3");
-        for useless in ["object.none", "' '", "'a\\nb'"] {
-            check(json!({"message": "more!", "messageExpression": useless}), "more!");
+
+        for unusable in ["object.none", "' '", "'a\\nb'"] {
+            check(json!({"message": "more!", "messageExpression": unusable}), "more!");
         }
     }
 
     #[test]
     fn evaluation_errors_follow_failure_policy() {
         let spec = |policy: &str| json!({"failurePolicy": policy, "validations": [{"expression": "object.none"}, {"expression": "false"}]});
-        let messages =
-            |policy: &str| evaluate(spec(policy)).failures.into_iter().map(|one| one.message).collect::<Vec<_>>();
-        let unclear = "expression 'object.none' resulted in error: no such key: none";
-        assert_eq!(messages("Fail"), [unclear, "failed expression: false"]);
+        let messages = |policy: &str| {
+            evaluate(spec(policy)).failures.into_iter().map(|failure| failure.message).collect::<Vec<_>>()
+        };
+        let evaluation_error = "expression 'object.none' resulted in error: no such key: none";
+
+        assert_eq!(messages("Fail"), [evaluation_error, "failed expression: false"]);
         assert_eq!(messages("Ignore"), ["failed expression: false"]);
     }
 
     #[test]
     fn audit_annotations_are_strings_or_null() {
-        let notes = json!([{"key": "n", "valueExpression": "'has ' + string(object.spec.replicas)"},
+        let annotations = json!([{"key": "n", "valueExpression": "'has ' + string(object.spec.replicas)"},
             {"key": "none", "valueExpression": "object.spec.replicas > 3 ? 'many' : null"},
             {"key": "wrong", "valueExpression": "object.spec.replicas"}]);
-        let found = evaluate(json!({"auditAnnotations": notes}));
+        let found = evaluate(json!({"auditAnnotations": annotations}));
+
         assert_eq!(found.annotations, [("n".to_string(), "has 3".to_string())]);
-        let messages = "valueExpression 'object.spec.replicas' resulted in unsupported return type: int. Return type must be either string or null.";
-        assert_eq!(found.errors, [messages]);
+        let expected_error = "valueExpression 'object.spec.replicas' resulted in unsupported return type: int. Return type must be either string or null.";
+        assert_eq!(found.errors, [expected_error]);
     }
 }

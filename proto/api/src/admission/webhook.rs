@@ -123,24 +123,27 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn a_webhook_is_read() {
+    fn parses_webhooks_and_applies_defaults() {
         let configuration_json = json!({"metadata": {"name": "c"}, "webhooks": [
             {"name": "a", "clientConfig": {"url": "https://a.example"}, "failurePolicy": "Ignore", "timeoutSeconds": 3,
                 "sideEffects": "NoneOnDryRun", "admissionReviewVersions": ["v2", "v1beta1", "v1"]},
             {"name": "b"},
         ]});
-        let all = Webhook::all(&configuration_json);
-        let [a, b] = &all[..] else { panic!("two webhooks") };
-        let parts = |w: &Webhook| (w.fails_open, w.takes_dry_runs, w.timeout_seconds, w.review_version);
-        assert_eq!((parts(a), a.endpoint.is_ok()), ((true, true, 3, Some("v1beta1")), true));
-        assert_eq!((parts(b), b.endpoint.is_ok()), ((false, false, 10, None), false));
+        let webhooks = Webhook::all(&configuration_json);
+        let [explicit, defaulted] = &webhooks[..] else { panic!("two webhooks") };
+        let settings = |webhook: &Webhook| {
+            (webhook.fails_open, webhook.takes_dry_runs, webhook.timeout_seconds, webhook.review_version)
+        };
+
+        assert_eq!((settings(explicit), explicit.endpoint.is_ok()), ((true, true, 3, Some("v1beta1")), true));
+        assert_eq!((settings(defaulted), defaulted.endpoint.is_ok()), ((false, false, 10, None), false));
     }
 
     /// Each webhook is given as its name (upper case if reinvocable) and whether its first call changes the object.
     #[test]
     fn reinvokes_webhooks_after_later_changes() {
-        let check = |webhooks: &[(&str, bool)], own_rules_change: bool, expect: &[&str]| {
-            let all: Vec<(Webhook, bool)> = webhooks
+        let check = |webhooks: &[(&str, bool)], built_in_changes: bool, expected: &[&str]| {
+            let calls: Vec<(Webhook, bool)> = webhooks
                 .iter()
                 .map(|(name, changes)| {
                     let policy = if name.to_uppercase() == *name { "IfNeeded" } else { "Never" };
@@ -148,24 +151,31 @@ mod tests {
                 })
                 .collect();
             let mut rounds = Reinvocation::default();
-            for (webhook, changes) in &all {
+            for (webhook, changes) in &calls {
                 assert!(rounds.is_due(webhook));
                 rounds.called(webhook, *changes);
             }
-            let mut again = Vec::new();
+            let mut reinvoked = Vec::new();
             if rounds.begin_second() {
-                if own_rules_change {
+                if built_in_changes {
                     rounds.changed();
                 }
-                again.extend(all.iter().filter(|(w, _)| rounds.is_due(w)).map(|(w, _)| w.name.as_str()));
+                reinvoked.extend(
+                    calls
+                        .iter()
+                        .filter(|(webhook, _)| rounds.is_due(webhook))
+                        .map(|(webhook, _)| webhook.name.as_str()),
+                );
             }
-            assert_eq!(again, expect, "{webhooks:?}");
+            assert_eq!(reinvoked, expected, "{webhooks:?}");
             assert!(!rounds.begin_second(), "there is no third round");
         };
+
         check(&[("A", false), ("B", false)], false, &[]);
         check(&[("A", false), ("B", true)], false, &["A"]);
         check(&[("a", false), ("B", true)], false, &[]);
         check(&[("A", true), ("B", true), ("C", false)], false, &["A"]);
+
         // A change by built-in admission also triggers reinvocation.
         check(&[("A", true), ("B", false), ("c", false)], true, &["A", "B"]);
     }

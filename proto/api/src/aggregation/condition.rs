@@ -108,11 +108,13 @@ mod tests {
         let service =
             |kind: &str, port: u16| json!({"spec": {"type": kind, "ports": [{"name": "https", "port": port}]}});
         let slice = |ready: bool, port: &str| json!({"ports": [{"name": port, "port": 8443}], "endpoints": [{"conditions": {"ready": ready}}]});
-        let check = |service: Option<Value>, slices: &[Value], expect: Option<(&str, &str)>| {
+
+        let check = |service: Option<Value>, slices: &[Value], expected: Option<(&str, &str)>| {
             let found = check_endpoints(&backend, service.as_ref(), slices);
             let found = found.as_ref().map(|availability| (availability.reason, availability.message.as_str()));
-            assert_eq!(found, expect);
+            assert_eq!(found, expected);
         };
+
         check(None, &[], Some(("ServiceNotFound", "service/api in \"shop\" is not present")));
         check(
             Some(service("ClusterIP", 80)),
@@ -124,6 +126,7 @@ mod tests {
             &[],
             Some(("EndpointsNotFound", "cannot find endpointslices for service/api in \"shop\"")),
         );
+
         let missing = Some((
             "MissingEndpoints",
             "endpointslices for service/api in \"shop\" have no addresses with port name \"https\"",
@@ -137,15 +140,17 @@ mod tests {
     fn a_condition_is_written_when_it_changes() {
         let at = |second: i64| Timestamp::from_second(second).expect("a time");
         let mut object = json!({});
-        object["status"] =
-            updated_status(&object, &Availability::discovery_failed("no"), at(1)).expect("the first word");
+        object["status"] = updated_status(&object, &Availability::discovery_failed("no"), at(1))
+            .expect("the first condition is written");
+
         assert_eq!(updated_status(&object, &Availability::discovery_failed("no"), at(2)), None);
-        object["status"] =
-            updated_status(&object, &Availability::discovery_failed("still no"), at(3)).expect("another reason");
-        let since = |object: &Value| object["status"]["conditions"][0]["lastTransitionTime"].clone();
-        assert_eq!(since(&object), "1970-01-01T00:00:01Z", "it is as unavailable as before");
+        object["status"] = updated_status(&object, &Availability::discovery_failed("still no"), at(3))
+            .expect("a new message is written");
+        let transition_time = |object: &Value| object["status"]["conditions"][0]["lastTransitionTime"].clone();
+        assert_eq!(transition_time(&object), "1970-01-01T00:00:01Z", "the status has not changed");
+
         object["status"] = updated_status(&object, &Availability::passed(), at(4)).expect("the service is available");
-        assert_eq!(since(&object), "1970-01-01T00:00:04Z");
+        assert_eq!(transition_time(&object), "1970-01-01T00:00:04Z");
         assert_eq!(object["status"]["conditions"].as_array().map(Vec::len), Some(1));
     }
 }

@@ -87,9 +87,14 @@ mod tests {
     #[test]
     fn every_group_has_an_api_service() {
         let kinds = kinds::builtin().with(Kind::new("sea.example.com", "v1", "Ship"));
-        let all = local_api_services(&kinds);
-        let check = |name: &str, group: i64, version: i64, managed: &str| {
-            let found = all.iter().find(|service| service["metadata"]["name"] == name).expect(name);
+        let api_services = local_api_services(&kinds);
+        for (name, group, version, managed) in [
+            ("v1.", 18000, 1, "onstart"),
+            ("v2.autoscaling", 17500, 30, "onstart"),
+            ("v1.autoscaling", 17500, 15, "onstart"),
+            ("v1.sea.example.com", 1000, 100, "true"),
+        ] {
+            let found = api_services.iter().find(|service| service["metadata"]["name"] == name).expect(name);
             let spec = &found["spec"];
             assert_eq!(
                 (&spec["groupPriorityMinimum"], &spec["versionPriority"]),
@@ -97,12 +102,9 @@ mod tests {
                 "{name}"
             );
             assert_eq!(found["metadata"]["labels"][MANAGED], managed, "{name}");
-        };
-        check("v1.", 18000, 1, "onstart");
-        check("v2.autoscaling", 17500, 30, "onstart");
-        check("v1.autoscaling", 17500, 15, "onstart");
-        check("v1.sea.example.com", 1000, 100, "true");
-        assert!(!all.iter().any(|service| service["spec"]["group"] == REGISTRATION_GROUP));
+        }
+
+        assert!(!api_services.iter().any(|service| service["spec"]["group"] == REGISTRATION_GROUP));
         // Every built-in group must have a priority.
         for kind in kinds::builtin().served().iter().filter(|kind| kind.group != REGISTRATION_GROUP) {
             assert!(PRIORITIES.iter().any(|(group, ..)| *group == kind.group), "{} has no priority", kind.group);

@@ -51,23 +51,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_becomes_a_tree() {
-        let listed = json!({"resources": [
+    fn subresources_are_nested_under_their_resource() {
+        let resource_list = json!({"resources": [
             {"name": "ships/status", "singularName": "", "namespaced": true, "kind": "Ship", "verbs": ["get"]},
             {"name": "ships", "singularName": "ship", "namespaced": true, "kind": "Ship", "verbs": ["get", "list"], "shortNames": ["sh"]},
             {"name": "ships/scale", "namespaced": true, "group": "autoscaling", "version": "v1", "kind": "Scale", "verbs": ["get"]},
             {"name": "lost/status", "kind": "Lost"},
         ]});
-        let own = json!({"group": "sea", "version": "v1", "kind": "Ship"});
-        let expect = json!([{
-            "resource": "ships", "responseKind": own, "scope": "Namespaced", "singularResource": "ship", "verbs": ["get", "list"],
+        let ship_kind = json!({"group": "sea", "version": "v1", "kind": "Ship"});
+        let expected = json!([{
+            "resource": "ships", "responseKind": ship_kind, "scope": "Namespaced", "singularResource": "ship", "verbs": ["get", "list"],
             "shortNames": ["sh"],
             "subresources": [
-                {"subresource": "status", "responseKind": own, "verbs": ["get"]},
+                {"subresource": "status", "responseKind": ship_kind, "verbs": ["get"]},
                 {"subresource": "scale", "responseKind": {"group": "autoscaling", "version": "v1", "kind": "Scale"}, "verbs": ["get"]},
             ],
         }]);
-        assert_eq!(json!(entries(&listed, "sea", "v1")), expect);
+
+        assert_eq!(json!(entries(&resource_list, "sea", "v1")), expected);
         assert_eq!(entries(&json!("odd"), "sea", "v1"), Vec::<Value>::new());
     }
 }

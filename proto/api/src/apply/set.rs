@@ -261,6 +261,7 @@ mod tests {
             let set = FieldSet::from_fields_v1(&fields).expect("a set");
             assert_eq!(set.to_fields_v1(), fields);
         }
+
         assert_eq!(FieldSet::from_fields_v1(&json!({"x:1": {}})), None);
         assert_eq!(FieldSet::from_fields_v1(&json!([1])), None);
     }
@@ -272,6 +273,7 @@ mod tests {
         assert!(!set.remove_all(&FieldSet::of(&["spec", "x"])));
         assert_eq!(set.to_fields_v1().to_string().as_bytes(), stored);
         assert!(set.remove_all(&FieldSet::of(&["a"])));
+
         set.add(FieldSet::of(&["d"]));
         assert_eq!(
             set.to_fields_v1().to_string(),
@@ -280,13 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn algebra() {
+    fn computes_difference_intersection_and_union() {
         let set = |fields: Value| FieldSet::from_fields_v1(&fields).expect("a set");
-        let a = set(json!({"f:x": {".": {}, "f:y": {}}, "f:z": {}}));
-        let b = set(json!({"f:x": {"f:y": {}}}));
-        assert_eq!(a.clone().difference(&b).to_fields_v1(), json!({"f:x": {}, "f:z": {}}));
-        assert_eq!(a.intersection(&b), b);
-        assert_eq!(b.union(a.clone()), a);
-        assert_eq!(a.paths(3), [".x", ".z", ".x.y"]);
+        let superset = set(json!({"f:x": {".": {}, "f:y": {}}, "f:z": {}}));
+        let subset = set(json!({"f:x": {"f:y": {}}}));
+
+        assert_eq!(superset.clone().difference(&subset).to_fields_v1(), json!({"f:x": {}, "f:z": {}}));
+        assert_eq!(superset.intersection(&subset), subset);
+        assert_eq!(subset.union(superset.clone()), superset);
+        assert_eq!(superset.paths(3), [".x", ".z", ".x.y"]);
     }
 }

@@ -67,19 +67,22 @@ mod tests {
         let kind = by_kind("", "v1", "Pod").expect("a kind");
         let schema = kind.schema().expect("a schema");
         let pod = json!({"metadata": {"labels": {"a": "1"}}, "spec": {"containers": [{"name": "c", "image": "x"}]}});
-        let check = |applied: Value, expect: Result<Value, &str>| {
+
+        let check = |applied: Value, expected: Result<Value, &str>| {
             let found = merge(schema, &pod, &applied);
-            match expect {
-                Ok(expect) => assert_eq!(found, Ok(expect)),
-                Err(why) => assert!(found.clone().is_err_and(|found| found.contains(why)), "{found:?}"),
+            match expected {
+                Ok(expected) => assert_eq!(found, Ok(expected)),
+                Err(fragment) => assert!(found.clone().is_err_and(|found| found.contains(fragment)), "{found:?}"),
             }
         };
+
         check(
             json!({"metadata": {"labels": {"b": "2"}}, "spec": {"containers": [{"name": "d", "image": "y"}]}}),
             Ok(json!({"metadata": {"labels": {"a": "1", "b": "2"}},
                 "spec": {"containers": [{"name": "c", "image": "x"}, {"name": "d", "image": "y"}]}})),
         );
         check(json!({"spec": {"none": 1}}), Err(".spec.none: field not declared in schema"));
+
         let command = json!({"spec": {"containers": [{"name": "c", "command": ["sh"]}]}});
         check(command, Err("may not mutate atomic arrays, maps or structs: .spec.containers[0].command"));
     }

@@ -169,22 +169,25 @@ mod tests {
 
     #[test]
     fn counts_nesting_depth() {
-        let check = |text: &str, expect: usize| assert_eq!(depth(text), expect, "{text}");
-        check("a", 0);
-        check("a.b.c", 2);
-        check("a.b && a.c || a.d", 1);
-        check("((a))", 2);
-        check("f(a.b, a.c).d", 3);
-        check("f(f(a.b.c).d.e).f", 7);
-        check("a ? b : c && d ? e : f.g", 5);
-        check("a in [min, b]", 2);
-        check("((a.b", 3);
-        check("'a.b.c' + \"\\\".\"", 1);
-        check("a // ....\n.b", 1);
-        check(r"r'\' + 1 + '.'", 2);
-        check(r"'\' + 1 + '.'", 1);
-        check("'''a'.''' + 1", 1);
-        check("'' + 1 + ''", 2);
+        for (text, expected) in [
+            ("a", 0),
+            ("a.b.c", 2),
+            ("a.b && a.c || a.d", 1),
+            ("((a))", 2),
+            ("f(a.b, a.c).d", 3),
+            ("f(f(a.b.c).d.e).f", 7),
+            ("a ? b : c && d ? e : f.g", 5),
+            ("a in [min, b]", 2),
+            ("((a.b", 3),
+            ("'a.b.c' + \"\\\".\"", 1),
+            ("a // ....\n.b", 1),
+            (r"r'\' + 1 + '.'", 2),
+            (r"'\' + 1 + '.'", 1),
+            ("'''a'.''' + 1", 1),
+            ("'' + 1 + ''", 2),
+        ] {
+            assert_eq!(depth(text), expected, "{text}");
+        }
     }
 
     #[test]
@@ -199,6 +202,7 @@ mod tests {
         ] {
             assert!(super::check(&text).is_err(), "{}", &text[..40]);
         }
+
         assert_eq!(super::check(&vec!["a.b == 1"; 5000].join(" && ")), Ok(3));
     }
 }

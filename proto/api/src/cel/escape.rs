@@ -92,33 +92,37 @@ mod tests {
 
     #[test]
     fn escapes_property_names() {
-        let check = |name: &str, expect: Option<&str>| {
-            assert_eq!(escaped(name).as_deref(), expect);
-            assert!(expect.is_none_or(|word| unescaped(word) == name), "{name}");
-        };
-        check("replicas", Some("replicas"));
-        check("namespace", Some("__namespace__"));
-        check("a-b", Some("a__dash__b"));
-        check("example.com/owner", Some("example__dot__com__slash__owner"));
-        check("a__b", Some("a__underscores__b"));
-        check("___", Some("__underscores___"));
-        check("1a", None);
-        check("a b", None);
-        check("\u{e9}", None);
-        check("", None);
+        for (name, expected) in [
+            ("replicas", Some("replicas")),
+            ("namespace", Some("__namespace__")),
+            ("a-b", Some("a__dash__b")),
+            ("example.com/owner", Some("example__dot__com__slash__owner")),
+            ("a__b", Some("a__underscores__b")),
+            ("___", Some("__underscores___")),
+            ("1a", None),
+            ("a b", None),
+            ("\u{e9}", None),
+            ("", None),
+        ] {
+            assert_eq!(escaped(name).as_deref(), expected);
+            assert!(expected.is_none_or(|word| unescaped(word) == name), "{name}");
+        }
     }
 
     #[test]
     fn unescapes_identifiers() {
-        let check = |name: &str, expect: &str| assert_eq!(unescaped(name), expect);
-        check("replicas", "replicas");
-        check("__namespace__", "namespace");
-        check("a__dash__b", "a-b");
-        check("example__dot__com__slash__owner", "example.com/owner");
-        check("a__underscores__b", "a__b");
-        check("a__underscores__dot__underscores__b", "a__dot__b");
-        // An unknown escape sequence is left unchanged.
-        check("__other__", "__other__");
-        check("a__b", "a__b");
+        for (name, expected) in [
+            ("replicas", "replicas"),
+            ("__namespace__", "namespace"),
+            ("a__dash__b", "a-b"),
+            ("example__dot__com__slash__owner", "example.com/owner"),
+            ("a__underscores__b", "a__b"),
+            ("a__underscores__dot__underscores__b", "a__dot__b"),
+            // An unknown escape sequence is left unchanged.
+            ("__other__", "__other__"),
+            ("a__b", "a__b"),
+        ] {
+            assert_eq!(unescaped(name), expected);
+        }
     }
 }

@@ -139,8 +139,8 @@ mod tests {
     use super::human_duration;
 
     #[test]
-    fn durations() {
-        for (seconds, expect) in [
+    fn formats_durations_like_kubectl() {
+        for (seconds, expected) in [
             (-5, "<invalid>"),
             (-1, "0s"),
             (0, "0s"),
@@ -157,7 +157,7 @@ mod tests {
             (735 * 86400, "2y5d"),
             (3000 * 86400, "8y"),
         ] {
-            assert_eq!(human_duration(seconds), expect, "{seconds}");
+            assert_eq!(human_duration(seconds), expected, "{seconds}");
         }
     }
 }

@@ -38,14 +38,15 @@ mod tests {
 
     #[test]
     fn warns_about_unimplemented_fields() {
-        let check = |group: &str, plural: &str, sub: &str, object: Value, expect: &[&str]| {
+        let check = |group: &str, plural: &str, subresource: &str, object: Value, expected: &[&str]| {
             let kind =
                 kinds::builtin().served().iter().find(|k| k.group == group && k.plural == plural).cloned().unwrap();
-            let found = crate::warnings::no_effect_warnings(&kind, sub, &object);
+            let found = crate::warnings::no_effect_warnings(&kind, subresource, &object);
             assert!(found.iter().all(|text| text.starts_with(PREFIX)));
-            assert_eq!(found.len(), expect.len(), "{plural}: {found:?}");
-            assert!(found.iter().zip(expect).all(|(text, part)| text.contains(part)), "{plural}: {found:?}");
+            assert_eq!(found.len(), expected.len(), "{plural}: {found:?}");
+            assert!(found.iter().zip(expected).all(|(text, part)| text.contains(part)), "{plural}: {found:?}");
         };
+
         check("networking.k8s.io", "ingresses", "", json!({}), &[]);
         check("networking.k8s.io", "networkpolicies", "", json!({}), &[]);
         check("", "services", "", json!({"spec": {"type": "ClusterIP"}}), &[]);
@@ -64,12 +65,14 @@ mod tests {
         check("", "pods", "", json!({"spec": {"containers": [{"name": "c"}], "volumes": [{"emptyDir": {}}]}}), &[]);
         check("", "pods", "resize", json!({}), &[]);
         check("", "pods", "ephemeralcontainers", json!({}), &[]);
+
         let spec = json!({
             "volumes": [{"emptyDir": {"sizeLimit": "1Gi"}}, {"image": {}}, {"persistentVolumeClaim": {"claimName": "c"}}, {"iscsi": {}}],
             "containers": [{"resources": {"limits": {"ephemeral-storage": "1Gi"}}}], "resourceClaims": [{"name": "r"}],
         });
-        let expect = ["volumes[3].iscsi"];
-        check("", "pods", "", json!({"spec": spec}), &expect);
-        check("apps", "deployments", "", json!({"spec": {"template": {"spec": spec}}}), &expect);
+        let expected = ["volumes[3].iscsi"];
+
+        check("", "pods", "", json!({"spec": spec}), &expected);
+        check("apps", "deployments", "", json!({"spec": {"template": {"spec": spec}}}), &expected);
     }
 }

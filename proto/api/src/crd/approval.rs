@@ -69,10 +69,11 @@ mod tests {
 
     #[test]
     fn requires_approval_in_protected_groups() {
-        let check = |group: &str, annotation: &str, expect: Option<Approval>| {
+        let check = |group: &str, annotation: &str, expected: Option<Approval>| {
             let definition = json!({"metadata": {"annotations": {ANNOTATION: annotation}}, "spec": {"group": group}});
-            assert_eq!(Approval::of(&definition), expect, "{group} {annotation:?}");
+            assert_eq!(Approval::of(&definition), expected, "{group} {annotation:?}");
         };
+
         check("example.com", "", None);
         check("notk8s.io", "", None);
         check("k8s.io", "", Some(Approval::Missing));

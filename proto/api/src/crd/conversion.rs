@@ -176,50 +176,55 @@ mod tests {
     fn validates_converted_objects() {
         let conversion = conversion();
         let sent = [ship("v1", json!({"name": "a", "uid": "1", "generation": 3, "labels": {"x": "y"}}))];
-        let check = |converted: Value, expect: Result<Value, &str>| {
+        let check = |converted: Value, expected: Result<Value, &str>| {
             let result = json!({"status": "Success"});
             let response = json!({"uid": "u", "result": result, "convertedObjects": converted});
             let review =
                 json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
             let found = conversion.parse_response("u", "sea.io/v2", &sent, review.to_string().as_bytes());
             let found = found.as_ref().map(|objects| &objects[0]["metadata"]).map_err(|error| error.0.as_str());
-            assert_eq!(found, expect.as_ref().map_err(|reason| *reason), "{converted}");
+            assert_eq!(found, expected.as_ref().map_err(|reason| *reason), "{converted}");
         };
-        let same = json!({"name": "a", "uid": "1"});
-        check(json!([ship("v2", same.clone())]), Ok(json!({"name": "a", "uid": "1", "generation": 3})));
+
+        let same_identity = json!({"name": "a", "uid": "1"});
+        check(json!([ship("v2", same_identity.clone())]), Ok(json!({"name": "a", "uid": "1", "generation": 3})));
         let labelled = json!({"name": "a", "uid": "1", "generation": 9, "labels": {"k": "v"}, "finalizers": ["x/y"]});
         check(
             json!([ship("v2", labelled)]),
             Ok(json!({"name": "a", "uid": "1", "generation": 3, "labels": {"k": "v"}})),
         );
-        let at = "returned invalid converted object at index 0:";
+
+        let prefix = "returned invalid converted object at index 0:";
         check(json!([]), Err("returned 0 objects, expected 1"));
         check(
-            json!([ship("v1", same)]),
-            Err(&format!("{at} invalid groupVersion (expected sea.io/v2, received sea.io/v1)")),
+            json!([ship("v1", same_identity)]),
+            Err(&format!("{prefix} invalid groupVersion (expected sea.io/v2, received sea.io/v1)")),
         );
         check(
             json!([ship("v2", json!({"name": "b", "uid": "1"}))]),
-            Err(&format!("{at} must have the same name: a != b")),
+            Err(&format!("{prefix} must have the same name: a != b")),
         );
-        check(json!([ship("v2", json!({"name": "a"}))]), Err(&format!("{at} must have the same UID: 1 != ")));
-        let odd = json!({"name": "a", "uid": "1", "labels": {"k": 1}});
-        check(json!([ship("v2", odd)]), Err(&format!("{at} metadata.labels[k] must be a string")));
+        check(json!([ship("v2", json!({"name": "a"}))]), Err(&format!("{prefix} must have the same UID: 1 != ")));
+
+        let numeric_label = json!({"name": "a", "uid": "1", "labels": {"k": 1}});
+        check(json!([ship("v2", numeric_label)]), Err(&format!("{prefix} metadata.labels[k] must be a string")));
     }
 
     #[test]
     fn rejects_malformed_responses() {
         let conversion = conversion();
-        let check = |response: Value, expect: &str| {
+        for (response, expected) in [
+            (Value::Null, "no response provided"),
+            (json!({"uid": "x"}), "expected response.uid=\"u\", got \"x\""),
+            (json!({"uid": "u"}), "response.result.status was '', not 'Success'"),
+            (json!({"uid": "u", "result": {"status": "Failure", "message": "no way"}}), "no way"),
+        ] {
             let review =
                 json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
             let found = conversion.parse_response("u", "sea.io/v2", &[], review.to_string().as_bytes());
-            assert_eq!(found, Err(format!("failed: {expect}").into()), "{response}");
-        };
-        check(Value::Null, "no response provided");
-        check(json!({"uid": "x"}), "expected response.uid=\"u\", got \"x\"");
-        check(json!({"uid": "u"}), "response.result.status was '', not 'Success'");
-        check(json!({"uid": "u", "result": {"status": "Failure", "message": "no way"}}), "no way");
+            assert_eq!(found, Err(format!("failed: {expected}").into()), "{response}");
+        }
+
         assert_eq!(
             failed(&ship("v1", json!({})), "failed: x"),
             "conversion webhook for sea.io/v1, Kind=Ship failed: x"

@@ -69,23 +69,25 @@ mod tests {
     fn cells_match_column_type() {
         let object = json!({"spec": {"t": "x", "n": 5, "f": 1.5, "b": true, "l": ["p"], "o": {"k": 1}, "at": "2026-01-01T00:00:00Z"}});
         let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();
-        let check = |type_: &str, field: &str, expect: Value| {
+        for (type_, field, expected) in [
+            ("string", "t", json!("x")),
+            ("string", "n", json!("5")),
+            ("string", "l", json!(r#"["p"]"#)),
+            ("string", "o", json!(r#"{"k":1}"#)),
+            ("string", "none", Value::Null),
+            ("integer", "n", json!(5)),
+            ("integer", "f", json!(1)),
+            ("integer", "t", Value::Null),
+            ("number", "f", json!(1.5)),
+            ("boolean", "b", json!(true)),
+            ("date", "at", json!("60m")),
+            ("date", "t", json!("<invalid>")),
+        ] {
             let column =
                 PrinterColumn { type_: type_.into(), json_path: format!(".spec.{field}"), ..Default::default() };
-            assert_eq!(CustomColumn::of(column).cell(&object, now), expect, "{type_} {field}");
-        };
-        check("string", "t", json!("x"));
-        check("string", "n", json!("5"));
-        check("string", "l", json!(r#"["p"]"#));
-        check("string", "o", json!(r#"{"k":1}"#));
-        check("string", "none", Value::Null);
-        check("integer", "n", json!(5));
-        check("integer", "f", json!(1));
-        check("integer", "t", Value::Null);
-        check("number", "f", json!(1.5));
-        check("boolean", "b", json!(true));
-        check("date", "at", json!("60m"));
-        check("date", "t", json!("<invalid>"));
+            assert_eq!(CustomColumn::of(column).cell(&object, now), expected, "{type_} {field}");
+        }
+
         assert_eq!(CustomColumn::all(Vec::new())[0].head.name, "Age");
     }
 }

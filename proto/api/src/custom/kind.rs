@@ -239,7 +239,7 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    fn made(spec: Value) -> Vec<Kind> {
+    fn served_kinds(spec: Value) -> Vec<Kind> {
         let names = json!({"plural": "boats", "singular": "boat", "kind": "Boat", "listKind": "BoatList", "shortNames": ["bt"]});
         let status = json!({"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]});
         let mut spec = spec;
@@ -254,7 +254,8 @@ mod tests {
         let order = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"];
         let mut versions: Vec<Value> = order.iter().rev().map(|name| json!({"name": name, "served": true})).collect();
         versions.push(json!({"name": "v99", "served": false, "storage": true}));
-        let kinds = made(json!({"scope": "Cluster", "versions": versions}));
+        let kinds = served_kinds(json!({"scope": "Cluster", "versions": versions}));
+
         assert_eq!(kinds.iter().map(|k| k.version.as_str()).collect::<Vec<_>>(), order);
         assert!(kinds.iter().all(|k| k.rules.has_other_versions() && !k.namespaced && k.short_names == ["bt"]));
         assert!(kinds.iter().all(|k| k.storage_version_hash == storage_version_hash("example.com", "v99", "Boat")));
@@ -270,11 +271,13 @@ mod tests {
     fn version_sets_subresources_fields_and_columns() {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {"n": {"type": "integer"}}}}});
         let scale = json!({"specReplicasPath": ".spec.n", "statusReplicasPath": ".status.n"});
-        let kind = made(json!({"versions": [{"name": "v1", "served": true, "storage": true, "deprecated": true,
+        let kind =
+            served_kinds(json!({"versions": [{"name": "v1", "served": true, "storage": true, "deprecated": true,
             "schema": {"openAPIV3Schema": schema}, "subresources": {"status": {}, "scale": scale},
             "selectableFields": [{"jsonPath": ".spec.n"}],
             "additionalPrinterColumns": [{"name": "N", "type": "integer", "jsonPath": ".spec.n"}]}]}))
-        .remove(0);
+            .remove(0);
+
         assert_eq!(kind.subresources.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(), ["status", "scale"]);
         assert_eq!(kind.rules.deprecation(), Some("example.com/v1 Boat is deprecated"));
         let object = json!({"spec": {"n": 5}});
@@ -282,10 +285,11 @@ mod tests {
         assert_eq!(kind.rules.cells(&object, Timestamp::UNIX_EPOCH), [json!(5)]);
         assert_eq!((&*kind.rules.scale().replicas, kind.rules.selectable()), ("spec.n", Some(vec!["spec.n"])));
         assert!(kind.schema().is_some_and(|def| def.at(&["spec", "n"]).is_some()));
-        let warning = crate::validate::update(&kind, &json!({"spec": {"n": -1}}), &object);
+
+        let errors = crate::validate::update(&kind, &json!({"spec": {"n": -1}}), &object);
         assert!(
-            warning.iter().any(|e| e.to_string() == ".spec.n: Invalid value: -1: should be a non-negative integer"),
-            "{warning:?}"
+            errors.iter().any(|e| e.to_string() == ".spec.n: Invalid value: -1: should be a non-negative integer"),
+            "{errors:?}"
         );
     }
 }

@@ -210,66 +210,74 @@ mod tests {
     #[test]
     fn first_crd_wins_name_conflicts() {
         let first = read(&definition("boats", "Boat", "bt", json!(true)));
-        let check = |name: &str, kind: &str, short: &str, expect: &str| {
+        let check = |name: &str, kind: &str, short: &str, expected: &str| {
             let object = definition(name, kind, short, json!(false));
-            let own = read(&object);
-            let status = desired_status(&own, &object, &TakenNames::of(&own, [&first]), Timestamp::UNIX_EPOCH).unwrap();
-            let told: Vec<String> = status["conditions"]
+            let crd = read(&object);
+            let status = desired_status(&crd, &object, &TakenNames::of(&crd, [&first]), Timestamp::UNIX_EPOCH).unwrap();
+            let conditions: Vec<String> = status["conditions"]
                 .as_array()
                 .unwrap()
                 .iter()
                 .map(|c| format!("{}={} {}", c["type"], c["status"], c["message"]).replace(['"', '\\'], ""))
                 .collect();
-            assert_eq!(told.join("; "), expect);
+            assert_eq!(conditions.join("; "), expected);
         };
-        let good = "NamesAccepted=True no conflicts found; Established=True the initial names have been accepted";
+
+        let no_conflict =
+            "NamesAccepted=True no conflicts found; Established=True the initial names have been accepted";
         let taken = |name: &str| {
             format!("NamesAccepted=False {name} is already in use; Established=False not all names are accepted")
         };
-        check("ships", "Ship", "sh", good);
+
+        check("ships", "Ship", "sh", no_conflict);
         check("ships", "Boat", "sh", &taken("boat"));
         check("ships", "Ship", "bt", &taken("bt"));
         check("bt", "Ship", "sh", &taken("bt"));
+
         // A CRD does not conflict with itself.
-        check("boats", "Boat", "bt", good);
+        check("boats", "Boat", "bt", no_conflict);
     }
 
     /// Built-in kinds take precedence, regardless of the approval annotation.
     #[test]
     fn built_in_names_are_taken() {
-        let check = |group: &str, name: &str, kind: &str, expect: bool| {
+        for (group, name, kind, expected) in [
+            ("coordination.k8s.io", "leases", "Lease", false),
+            ("coordination.k8s.io", "leases", "Odd", false),
+            ("apps", "odds", "Deployment", false),
+            ("apps", "odds", "Odd", true),
+            ("example.com", "leases", "Lease", true),
+        ] {
             let mut object = definition(name, kind, "zz", json!(false));
             object["spec"]["group"] = group.into();
-            let own = read(&object);
-            let status = desired_status(&own, &object, &TakenNames::of(&own, []), Timestamp::UNIX_EPOCH).unwrap();
-            assert_eq!(status["conditions"][0]["status"] == "True", expect, "{group} {name} {kind}");
-        };
-        check("coordination.k8s.io", "leases", "Lease", false);
-        check("coordination.k8s.io", "leases", "Odd", false);
-        check("apps", "odds", "Deployment", false);
-        check("apps", "odds", "Odd", true);
-        check("example.com", "leases", "Lease", true);
+            let crd = read(&object);
+            let status = desired_status(&crd, &object, &TakenNames::of(&crd, []), Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!(status["conditions"][0]["status"] == "True", expected, "{group} {name} {kind}");
+        }
     }
 
     /// Checks the conditions of a CRD with additional fields set.
     #[test]
     fn checks_ca_bundle_and_approval() {
-        let check = |pointer: &str, value: Value, expect: &str| {
+        let check = |pointer: &str, value: Value, expected: &str| {
             let mut object = definition("boats", "Boat", "bt", json!(false));
             object["spec"]["conversion"] = json!({"webhook": {"clientConfig": {}}});
             object["metadata"]["annotations"] = json!({});
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             object.pointer_mut(parent).unwrap()[key] = value;
-            let own = read(&object);
-            let status = desired_status(&own, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
-            let all = status["conditions"].as_array().unwrap();
-            let told = all.iter().skip(1).map(|c| format!("{}={} {}", c["type"], c["status"], c["reason"]));
-            assert_eq!(told.collect::<Vec<_>>().join("; ").replace('"', ""), expect);
+            let crd = read(&object);
+            let status = desired_status(&crd, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
+            let all_conditions = status["conditions"].as_array().unwrap();
+            let conditions =
+                all_conditions.iter().skip(1).map(|c| format!("{}={} {}", c["type"], c["status"], c["reason"]));
+            assert_eq!(conditions.collect::<Vec<_>>().join("; ").replace('"', ""), expected);
         };
+
         let served = "Established=True InitialNamesAccepted";
         let bundle = "/spec/conversion/webhook/clientConfig/caBundle";
         check(bundle, json!(""), served);
         check(bundle, json!("Cg=="), "Established=False Installing");
+
         let conformant = format!("{served}; KubernetesAPIApprovalPolicyConformant=False MissingAnnotation");
         check("/spec/group", json!("x.k8s.io"), &conformant);
     }
@@ -277,11 +285,13 @@ mod tests {
     #[test]
     fn unchanged_status_is_not_rewritten() {
         let mut object = definition("boats", "Boat", "bt", json!(false));
-        let own = read(&object);
-        object["status"] = desired_status(&own, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
-        let own = read(&object);
-        assert!(own.is(CONDITION_ESTABLISHED));
-        assert_eq!(desired_status(&own, &object, &TakenNames::default(), Timestamp::MAX), None);
+        let crd = read(&object);
+        object["status"] = desired_status(&crd, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
+        let crd = read(&object);
+
+        assert!(crd.is(CONDITION_ESTABLISHED));
+        assert_eq!(desired_status(&crd, &object, &TakenNames::default(), Timestamp::MAX), None);
+
         // A new short name is accepted, and nothing else changes.
         object["spec"]["names"]["shortNames"] = json!(["b"]);
         let status = desired_status(&read(&object), &object, &TakenNames::default(), Timestamp::MAX).unwrap();

@@ -75,15 +75,16 @@ mod tests {
     use crate::kinds;
     use skiff_json::json;
 
-    fn check(group: &str, plural: &str, mut object: Value, expect: &[(&str, Value)]) {
+    fn check(group: &str, plural: &str, mut object: Value, expected: &[(&str, Value)]) {
         let kind = kinds::by_resource(group, "v1", plural).expect(plural);
         apply_defaults(&kind, &mut object);
-        for (pointer, want) in expect {
-            assert_eq!(object.pointer(pointer), Some(want), "{pointer} of {object}");
+        for (pointer, value) in expected {
+            assert_eq!(object.pointer(pointer), Some(value), "{pointer} of {object}");
         }
-        let once = object.clone();
+
+        let defaulted_once = object.clone();
         apply_defaults(&kind, &mut object);
-        assert_eq!(object, once, "twice");
+        assert_eq!(object, defaulted_once, "defaulting is idempotent");
     }
 
     #[test]

@@ -287,8 +287,8 @@ mod tests {
     use super::pull_policy;
 
     #[test]
-    fn pull_policies() {
-        for (image, expect) in [
+    fn default_pull_policy_depends_on_the_tag() {
+        for (image, expected) in [
             ("nginx", "Always"),
             ("nginx:latest", "Always"),
             ("nginx:1.25", "IfNotPresent"),
@@ -297,7 +297,7 @@ mod tests {
             ("a@sha256:0000000000000000000000000000000000000000000000000000000000000000", "IfNotPresent"),
             ("a:latest@sha256:00", "Always"),
         ] {
-            assert_eq!(pull_policy(image), expect, "{image}");
+            assert_eq!(pull_policy(image), expected, "{image}");
         }
     }
 }

@@ -107,42 +107,49 @@ pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -
 mod tests {
     use super::*;
 
-    fn order(further: &[Value]) -> Classifier {
-        let of = |kind: &str, all: Vec<Value>| {
-            all.into_iter().chain(further.iter().filter(|one| one["kind"] == kind).cloned()).collect::<Vec<_>>()
+    fn classifier(extra_objects: &[Value]) -> Classifier {
+        let with_extras = |kind: &str, built_in: Vec<Value>| {
+            built_in
+                .into_iter()
+                .chain(extra_objects.iter().filter(|object| object["kind"] == kind).cloned())
+                .collect::<Vec<_>>()
         };
-        let schemas = of("FlowSchema", bootstrap::schemas());
-        let levels = of("PriorityLevelConfiguration", bootstrap::levels());
+
+        let schemas = with_extras("FlowSchema", bootstrap::schemas());
+        let levels = with_extras("PriorityLevelConfiguration", bootstrap::levels());
         Classifier::new(
-            &schemas.iter().map(|one| (meta::name(one).to_owned(), FlowSchema::read(one))).collect(),
-            &levels.iter().map(|one| (meta::name(one).to_owned(), PriorityLevel::read(one))).collect(),
+            &schemas.iter().map(|object| (meta::name(object).to_owned(), FlowSchema::read(object))).collect(),
+            &levels.iter().map(|object| (meta::name(object).to_owned(), PriorityLevel::read(object))).collect(),
         )
     }
 
     /// Builds a request from user, groups, verb and either a path or `group/resource[/subresource][@namespace]`.
-    fn request<'a>(user: &'a str, groups: &'a [String], verb: &'a str, what: &'a str) -> FlowRequest<'a> {
-        if what.starts_with('/') {
-            return FlowRequest { user, groups, verb, path: Some(what), ..Default::default() };
+    fn request<'a>(user: &'a str, groups: &'a [String], verb: &'a str, target: &'a str) -> FlowRequest<'a> {
+        if target.starts_with('/') {
+            return FlowRequest { user, groups, verb, path: Some(target), ..Default::default() };
         }
-        let (what, namespace) = what.split_once('@').unwrap_or((what, ""));
-        let mut parts = what.split(':');
+        let (target, namespace) = target.split_once('@').unwrap_or((target, ""));
+        let mut parts = target.split(':');
         let mut part = || parts.next().unwrap_or_default();
-        let (group, resource, subresource) = (part(), part(), part());
+        let group = part();
+        let resource = part();
+        let subresource = part();
         FlowRequest { user, groups, verb, path: None, group, resource, subresource, namespace }
     }
 
     #[test]
     fn requests_are_classified_as_in_a_new_cluster() {
-        let order = order(&[]);
-        let check = |user: &str, groups: &[&str], verb: &str, what: &str, expect: (&str, &str, &str)| {
+        let classifier = classifier(&[]);
+        let check = |user: &str, groups: &[&str], verb: &str, target: &str, expected: (&str, &str, &str)| {
             let groups: Vec<String> = groups.iter().map(ToString::to_string).collect();
-            let class = order.classify(&request(user, &groups, verb, what)).expect("a class");
+            let class = classifier.classify(&request(user, &groups, verb, target)).expect("a class");
             assert_eq!(
                 (class.schema.name.as_str(), class.level.name.as_str(), class.flow),
-                expect,
-                "{user} {verb} {what}"
+                expected,
+                "{user} {verb} {target}"
             );
         };
+
         let users = &["system:authenticated"];
         check("root", &["system:masters", users[0]], "list", ":pods", ("exempt", "exempt", ""));
         check("ann", users, "get", "/healthz", ("probes", "exempt", ""));
@@ -156,6 +163,7 @@ mod tests {
             "/version",
             ("global-default", "global-default", "system:anonymous"),
         );
+
         let nodes = &["system:nodes", users[0]];
         check("system:node:a", nodes, "patch", ":nodes:status", ("system-node-high", "node-high", "system:node:a"));
         check(
@@ -166,6 +174,7 @@ mod tests {
             ("system-node-high", "node-high", "system:node:a"),
         );
         check("system:node:a", nodes, "get", ":secrets@a", ("system-nodes", "system", "system:node:a"));
+
         let accounts = &["system:serviceaccounts", users[0]];
         let operator = "system:serviceaccount:kube-system:operator";
         check(
@@ -177,8 +186,10 @@ mod tests {
         );
         check(operator, accounts, "update", ":configmaps@a", ("workload-leader-election", "leader-election", operator));
         check(operator, accounts, "list", ":configmaps@a", ("kube-system-service-accounts", "workload-high", "a"));
+
         let other = "system:serviceaccount:kube-systems:operator";
         check(other, accounts, "update", "coordination.k8s.io:leases@a", ("service-accounts", "workload-low", other));
+
         let endpoints = "system:serviceaccount:kube-system:endpoint-controller";
         check(endpoints, accounts, "update", ":endpoints@a", ("endpoint-controller", "workload-high", endpoints));
     }
@@ -191,20 +202,27 @@ mod tests {
                 "rules": [{"subjects": [{"kind": "User", "user": {"name": "ann"}}], "resourceRules": [
                     {"verbs": ["list"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["a"]}]}]}})
         };
+
         let groups = ["system:authenticated".to_owned()];
-        let check = |further: &[Value], what: &str, expect: &str| {
-            let order = order(further);
-            let class = order.classify(&request("ann", &groups, "list", what)).expect("a class");
-            assert_eq!(class.schema.name, expect, "{what}");
+        let check = |extra_objects: &[Value], target: &str, expected: &str| {
+            let classifier = classifier(extra_objects);
+            let class = classifier.classify(&request("ann", &groups, "list", target)).expect("a class");
+            assert_eq!(class.schema.name, expected, "{target}");
         };
-        let (one, two, lost) = (schema("b", "system", 50), schema("a", "system", 50), schema("c", "nowhere", 10));
-        check(std::slice::from_ref(&one), ":pods@a", "b");
-        check(&[one.clone(), two, lost], ":pods@a", "a");
-        check(std::slice::from_ref(&one), ":pods@b", "global-default");
-        check(&[one], ":pods", "global-default");
+
+        let schema_b = schema("b", "system", 50);
+        let schema_a = schema("a", "system", 50);
+        let dangling = schema("c", "nowhere", 10);
+
+        check(std::slice::from_ref(&schema_b), ":pods@a", "b");
+        check(&[schema_b.clone(), schema_a, dangling], ":pods@a", "a");
+        check(std::slice::from_ref(&schema_b), ":pods@b", "global-default");
+        check(&[schema_b], ":pods", "global-default");
+
         // Mandatory objects apply even if the store has none.
         let bare = Classifier::default();
         assert!(bare.classify(&request("ann", &groups, "list", ":pods")).is_none());
+
         let bare = Classifier::new(&BTreeMap::new(), &BTreeMap::new());
         assert_eq!(
             bare.classify(&request("ann", &groups, "list", ":pods")).map(|class| class.schema.name.clone()),
@@ -214,17 +232,19 @@ mod tests {
 
     #[test]
     fn shares_become_seats() {
-        let limits: BTreeMap<String, Limits> = order(&[]).limits(600).into_iter().collect();
-        let check = |name: &str, expect: (u32, u32)| {
+        let limits: BTreeMap<String, Limits> = classifier(&[]).limits(600).into_iter().collect();
+        for (name, expected) in [
+            ("catch-all", (13, 13)),
+            ("global-default", (49, 24)),
+            ("leader-election", (25, 25)),
+            ("node-high", (98, 73)),
+            ("workload-low", (245, 24)),
+        ] {
             let found = limits[name];
-            assert_eq!((found.nominal, found.reserved), expect, "{name}");
-            assert_eq!(found.max, u32::MAX, "{name} borrows whatever there is");
-        };
-        check("catch-all", (13, 13));
-        check("global-default", (49, 24));
-        check("leader-election", (25, 25));
-        check("node-high", (98, 73));
-        check("workload-low", (245, 24));
+            assert_eq!((found.nominal, found.reserved), expected, "{name}");
+            assert_eq!(found.max, u32::MAX, "{name} has no borrowing limit");
+        }
+
         assert!(!limits.contains_key("exempt"));
     }
 
@@ -232,13 +252,15 @@ mod tests {
     fn sets_dangling_condition() {
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
         let mut schema = json!({"spec": {"priorityLevelConfiguration": {"name": "l"}}, "status": {"conditions": [{"type": "Other"}]}});
-        let conditions = dangling_conditions(&schema, false, now).expect("it is new");
+        let conditions = dangling_conditions(&schema, false, now).expect("the condition is new");
+
         assert_eq!(conditions.len(), 2);
         assert_eq!(
             conditions[1],
             json!({"type": "Dangling", "status": "True", "lastTransitionTime": "2026-01-02T03:04:05Z", "reason": "NotFound",
                 "message": "This FlowSchema references the PriorityLevelConfiguration object named \"l\" but there is no such object"})
         );
+
         schema["status"]["conditions"] = json!(conditions);
         assert_eq!(dangling_conditions(&schema, false, now), None);
         assert_eq!(dangling_conditions(&schema, true, now).map(|c| c[1]["reason"].clone()), Some(json!("Found")));

@@ -131,10 +131,10 @@ mod tests {
                 let flow = flow.wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let dealt = hand(flow, queues, size);
                 assert_eq!(dealt, hand(flow, queues, size));
-                let different: BTreeSet<usize> = dealt.iter().copied().collect();
-                assert_eq!(different.len(), size as usize, "{dealt:?}");
-                assert!(different.iter().all(|at| *at < queues as usize), "{dealt:?}");
-                hands.insert(different);
+                let distinct: BTreeSet<usize> = dealt.iter().copied().collect();
+                assert_eq!(distinct.len(), size as usize, "{dealt:?}");
+                assert!(distinct.iter().all(|index| *index < queues as usize), "{dealt:?}");
+                hands.insert(distinct);
             }
             assert!(queues < 128 || hands.len() > 1990, "{} hands", hands.len());
         }
@@ -145,14 +145,17 @@ mod tests {
         let mut queues: Queues<&str> = Queues::default();
         // One queue per flow: 0 and 1.
         let shape = (2, 1, 3);
+
         for (flow, waiter) in [(0, "a1"), (0, "a2"), (0, "a3"), (1, "b1"), (1, "b2")] {
             assert!(queues.push(flow, shape, 0, waiter).is_ok(), "{waiter}");
         }
-        assert_eq!(queues.push(0, shape, 0, "a4"), Err("a4"), "it is full");
+
+        assert_eq!(queues.push(0, shape, 0, "a4"), Err("a4"), "the queue is full");
         assert_eq!(queues.pop(), Some((0, "a1")));
+
         queues.charge(0, Duration::from_secs(1));
         let rest: Vec<&str> = std::iter::from_fn(|| queues.pop().map(|(_, waiter)| waiter)).collect();
-        assert_eq!(rest, ["b1", "b2", "a2", "a3"], "a's request took long");
+        assert_eq!(rest, ["b1", "b2", "a2", "a3"], "flow a was charged for its slow request");
         assert_eq!(queues.waiting(), 0);
     }
 

@@ -158,30 +158,33 @@ mod tests {
 
     const MOMENT: Duration = Duration::from_millis(1);
 
-    fn limits(nominal: u32, kept: u32, most: u32, queues: u32) -> Limits {
-        Limits { nominal, reserved: kept, max: most, queues, hand_size: 1, queue_length_max: 2 }
+    fn limits(nominal: u32, reserved: u32, max: u32, queues: u32) -> Limits {
+        Limits { nominal, reserved, max, queues, hand_size: 1, queue_length_max: 2 }
     }
 
-    fn levels(all: &[(&str, Limits)]) -> Vec<(String, Limits)> {
-        all.iter().map(|(name, limits)| (name.to_string(), *limits)).collect()
+    fn levels(named_limits: &[(&str, Limits)]) -> Vec<(String, Limits)> {
+        named_limits.iter().map(|(name, limits)| (name.to_string(), *limits)).collect()
     }
 
     #[test]
     fn unused_seats_are_lent_and_reclaimed() {
         let mut seats: Seats<&str> = Seats::default();
         seats.configure(levels(&[("a", limits(2, 1, 9, 1)), ("b", limits(2, 1, 9, 0))]));
-        let mut of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
-        assert_eq!(of_a.len(), 3, "its own two, and one of b's");
-        let of_b = seats.take(1).expect("b keeps one");
-        assert_eq!(seats.take(1), None, "a has the other");
-        assert_eq!(seats.enqueue(1, 0, "b"), Err("b"), "nothing waits in b");
-        let first = seats.enqueue(0, 0, "a4").expect("it waits");
-        let second = seats.enqueue(0, 0, "a5").expect("it waits");
+        let mut seats_of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
+
+        assert_eq!(seats_of_a.len(), 3, "a has its own two seats and borrows one from b");
+        let seat_of_b = seats.take(1).expect("b has one reserved seat");
+        assert_eq!(seats.take(1), None, "a has borrowed the other seat");
+        assert_eq!(seats.enqueue(1, 0, "b"), Err("b"), "b has no queues");
+
+        let first = seats.enqueue(0, 0, "a4").expect("the request is queued");
+        let second = seats.enqueue(0, 0, "a5").expect("the request is queued");
         assert_eq!(seats.enqueue(0, 0, "a6"), Err("a6"), "the queue is full");
-        let dispatched = seats.release(of_a.pop().expect("a seat"), MOMENT);
+
+        let dispatched = seats.release(seats_of_a.pop().expect("a seat"), MOMENT);
         assert_eq!(dispatched.iter().map(|(waiter, _)| *waiter).collect::<Vec<_>>(), ["a4"]);
         assert!(!seats.withdraw(first) && seats.withdraw(second));
-        assert!(seats.release(of_b, MOMENT).is_empty());
+        assert!(seats.release(seat_of_b, MOMENT).is_empty());
     }
 
     /// A freed seat goes to the level furthest below its share, not to the oldest request.
@@ -189,32 +192,37 @@ mod tests {
     fn freed_seat_goes_to_level_below_its_share() {
         let mut seats: Seats<&str> = Seats::default();
         seats.configure(levels(&[("a", limits(2, 0, 9, 1)), ("b", limits(2, 0, 9, 1))]));
-        let mut of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
-        assert_eq!(of_a.len(), 4);
-        seats.enqueue(0, 0, "a").expect("it waits");
-        seats.enqueue(1, 0, "b").expect("it waits");
-        let mut next = || seats.release(of_a.pop().expect("a seat"), MOMENT).remove(0).0;
+        let mut seats_of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
+
+        assert_eq!(seats_of_a.len(), 4);
+        seats.enqueue(0, 0, "a").expect("the request is queued");
+        seats.enqueue(1, 0, "b").expect("the request is queued");
+        let mut next = || seats.release(seats_of_a.pop().expect("a seat"), MOMENT).remove(0).0;
         assert_eq!([next(), next()], ["b", "a"]);
     }
 
     #[test]
     fn reconfigures_levels_with_requests_in_flight() {
         let mut seats: Seats<&str> = Seats::default();
-        let one = limits(1, 1, 1, 1);
-        seats.configure(levels(&[("a", one), ("b", one)]));
-        let (of_a, of_b) = (seats.take(0).expect("a"), seats.take(1).expect("b"));
-        seats.enqueue(1, 0, "waits in b").expect("it waits");
+        let single_seat = limits(1, 1, 1, 1);
+        seats.configure(levels(&[("a", single_seat), ("b", single_seat)]));
+        let seat_of_a = seats.take(0).expect("a");
+        let seat_of_b = seats.take(1).expect("b");
+        seats.enqueue(1, 0, "waits in b").expect("the request is queued");
         // b has moved, a is removed and c is new.
-        seats.configure(levels(&[("b", one), ("c", one)]));
-        assert_eq!(seats.take(0), None, "b is as full as before");
-        let of_c = seats.take(1).expect("c");
-        assert!(seats.release(of_a, MOMENT).is_empty());
-        assert_eq!(seats.release(of_b, MOMENT).len(), 1);
-        assert!(seats.release(of_c, MOMENT).is_empty());
+        seats.configure(levels(&[("b", single_seat), ("c", single_seat)]));
+
+        assert_eq!(seats.take(0), None, "b is still full");
+        let seat_of_c = seats.take(1).expect("c");
+        assert!(seats.release(seat_of_a, MOMENT).is_empty());
+        assert_eq!(seats.release(seat_of_b, MOMENT).len(), 1);
+        assert!(seats.release(seat_of_c, MOMENT).is_empty());
+
         // A level with no seats queues everything until it gets one.
         seats.configure(levels(&[("d", limits(0, 0, 0, 1))]));
         assert_eq!(seats.take(0), None);
-        seats.enqueue(0, 0, "d").expect("it waits");
-        assert_eq!(seats.configure(levels(&[("d", one)])).len(), 1);
+
+        seats.enqueue(0, 0, "d").expect("the request is queued");
+        assert_eq!(seats.configure(levels(&[("d", single_seat)])).len(), 1);
     }
 }

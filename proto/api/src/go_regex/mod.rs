@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn patterns_match_as_in_go() {
         // A pattern, a text that matches, and one that does not.
-        for (pattern, yes, no) in [
+        for (pattern, matching, non_matching) in [
             ("^[a-z]+$", "abc", "aBc"),
             ("b", "abc", "ac"),
             (r"^\d+$", "12", "\u{0663}"),
@@ -140,8 +140,8 @@ mod tests {
             ("^(?P<1st>a)(?<x>b)(?P<x>c)$", "abc", "ab"),
             ("^\u{e9}.\u{4e16}$", "\u{e9}\u{1f600}\u{4e16}", "\u{e8}a\u{4e16}"),
         ] {
-            let regex = GoRegex::new(pattern).unwrap_or_else(|why| panic!("{pattern}: {why}"));
-            assert_eq!((regex.is_match(yes), regex.is_match(no)), (true, false), "{pattern}");
+            let regex = GoRegex::new(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}"));
+            assert_eq!((regex.is_match(matching), regex.is_match(non_matching)), (true, false), "{pattern}");
         }
     }
 

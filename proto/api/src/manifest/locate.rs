@@ -144,27 +144,32 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn fields_have_lines() {
+    fn finds_the_line_of_a_field() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  labels:\n    app: x\nspec:\n  # two\n  containers:\n  - name: a\n    image: b\n  - image: c\n    ports:\n      - containerPort: 1\n";
-        let check = |path: &str, expect: Option<usize>| assert_eq!(line_of(text, path), expect, "{path}");
-        check("", None);
-        check("kind", Some(1));
-        check("metadata.labels[app]", Some(4));
-        check("spec.containers[0].image", Some(9));
-        check("spec.containers[1].image", Some(10));
-        check("spec.containers[1].ports[0].containerPort", Some(12));
-        check("spec.containers[1].imagePullPolicy", Some(10));
-        check("spec.containers[name=\"a\"].image", Some(9));
-        check("spec.containers[name=\"z\"].image", Some(7));
-        check("status", None);
+        for (path, expected) in [
+            ("", None),
+            ("kind", Some(1)),
+            ("metadata.labels[app]", Some(4)),
+            ("spec.containers[0].image", Some(9)),
+            ("spec.containers[1].image", Some(10)),
+            ("spec.containers[1].ports[0].containerPort", Some(12)),
+            ("spec.containers[1].imagePullPolicy", Some(10)),
+            ("spec.containers[name=\"a\"].image", Some(9)),
+            ("spec.containers[name=\"z\"].image", Some(7)),
+            ("status", None),
+        ] {
+            assert_eq!(line_of(text, path), expected, "{path}");
+        }
     }
 
     #[test]
     fn extracts_fields_from_errors() {
-        let check = |status: skiff_json::Value, expect: &[(&str, &str)]| {
-            let expect: Vec<_> = expect.iter().map(|(f, w)| (f.to_string(), w.to_string())).collect();
-            assert_eq!(field_errors(&status), expect);
+        let check = |status: skiff_json::Value, expected: &[(&str, &str)]| {
+            let expected: Vec<_> =
+                expected.iter().map(|(field, message)| (field.to_string(), message.to_string())).collect();
+            assert_eq!(field_errors(&status), expected);
         };
+
         check(
             json!({"message": "is invalid", "details": {"causes": [{"field": "spec.replicas", "message": "must be positive"}]}}),
             &[("spec.replicas", "spec.replicas: must be positive")],

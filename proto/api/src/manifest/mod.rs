@@ -194,11 +194,14 @@ mod tests {
 
     #[test]
     fn accepts_files_as_editors_and_tools_write_them() {
-        let check = |text: &str, expect: &[&str]| {
+        let check = |text: &str, expected: &[&str]| {
             let found = documents(text);
-            let found = found.iter().map(|d| format!("{} {}", d.value["kind"].as_str().unwrap(), d.location("")));
-            assert_eq!(found.collect::<Vec<_>>(), expect, "{text}");
+            let found = found
+                .iter()
+                .map(|document| format!("{} {}", document.value["kind"].as_str().unwrap(), document.location("")));
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{text}");
         };
+
         check("\u{feff}---\r\nkind: A\r\n--- # next\r\nkind: B\r\n", &["A f.yaml:2", "B f.yaml:4"]);
         check("--- {kind: A}\n", &["A f.yaml:1"]);
         check("{\n\t\"kind\": \"A\"\n}\n{\"kind\": \"B\"}\n", &["A f.yaml:1", "B f.yaml:4"]);
@@ -208,9 +211,9 @@ mod tests {
 
     #[test]
     fn lenient_parsing_warns_about_repeated_keys_but_loses_no_object() {
-        let one = parse_leniently("f", "kind: A\ndata:\n  k: one\n  k: two\n").remove(0).unwrap();
-        assert_eq!(one.value["data"]["k"], "two");
-        assert!(one.warning.unwrap().to_string().starts_with("f:4: a key is repeated"));
+        let document = parse_leniently("f", "kind: A\ndata:\n  k: one\n  k: two\n").remove(0).unwrap();
+        assert_eq!(document.value["data"]["k"], "two");
+        assert!(document.warning.unwrap().to_string().starts_with("f:4: a key is repeated"));
         assert!(parse_leniently("f", "kind: A\nkind: B\n").remove(0).unwrap_err().contains("---"));
     }
 
@@ -224,7 +227,8 @@ mod tests {
     fn documents_record_their_lines() {
         let text = "# first\napiVersion: v1\nkind: ConfigMap\n---\n# nothing\n---\nkind: List\nitems:\n- kind: A\n- kind: B\n---\n\nkind: C\nspec:\n  x: 1\n";
         let found = documents(text);
-        let kinds: Vec<_> = found.iter().map(|d| d.value["kind"].as_str().unwrap()).collect();
+        let kinds: Vec<_> = found.iter().map(|document| document.value["kind"].as_str().unwrap()).collect();
+
         assert_eq!(kinds, ["ConfigMap", "A", "B", "C"]);
         assert_eq!(found[0].location(""), "f.yaml:2");
         assert_eq!(found[3].location(""), "f.yaml:13");
@@ -238,6 +242,7 @@ mod tests {
         for n in 1..12 {
             laughs.push_str(&format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 10].join(",")));
         }
+
         for text in [laughs, "[".repeat(500_000), "- ".repeat(500_000)] {
             // Unbounded expansion would exhaust memory.
             assert!(!errors(&text).is_empty(), "{}", &text[..40]);
@@ -246,13 +251,14 @@ mod tests {
 
     #[test]
     fn errors_include_line_numbers() {
-        let check = |text: &str, expect: &[&str]| {
+        let check = |text: &str, expected: &[&str]| {
             let errors = errors(text);
-            assert_eq!(errors.len(), expect.len(), "{errors:?}");
-            for (error, start) in errors.iter().zip(expect) {
+            assert_eq!(errors.len(), expected.len(), "{errors:?}");
+            for (error, start) in errors.iter().zip(expected) {
                 assert!(error.starts_with(start), "{error} does not start with {start}");
             }
         };
+
         check("kind: A\n---\nkind: B\nkind: C\n", &["f.yaml:4: "]);
         check("just words\n", &["f.yaml:1: an object was expected"]);
         check("a: [1\n---\nb: {\n", &["f.yaml:", "f.yaml:"]);

@@ -295,12 +295,13 @@ mod tests {
     #[test]
     fn limits_repeated_copies() {
         let doc = json!({"data": {"a": "x".repeat(1000)}});
-        let double: Vec<Value> =
+        let doubling_copies: Vec<Value> =
             (0..40).map(|n| json!({"op": "copy", "from": "/data", "path": format!("/data/c{n}")})).collect();
-        let refused = json_patch(&doc, Value::Array(double).to_string().as_bytes()).unwrap_err();
-        assert_eq!((refused.code(), refused.reason.as_str()), (413, "RequestEntityTooLarge"));
-        let few = json!([{"op": "copy", "from": "/data", "path": "/more"}]);
-        assert!(json_patch(&doc, few.to_string().as_bytes()).is_ok());
+        let error = json_patch(&doc, Value::Array(doubling_copies).to_string().as_bytes()).unwrap_err();
+
+        assert_eq!((error.code(), error.reason.as_str()), (413, "RequestEntityTooLarge"));
+        let single_copy = json!([{"op": "copy", "from": "/data", "path": "/more"}]);
+        assert!(json_patch(&doc, single_copy.to_string().as_bytes()).is_ok());
     }
 
     #[test]
@@ -316,13 +317,14 @@ mod tests {
                 json!({"op": "move", "from": "/b", "path": "/a"}),
             ]
         };
+
         let append = |op: &str, n: usize| json!({"op": op, "path": "/a".repeat(n + 2), "value": {}});
-        for (rounds, expect) in [(DEPTH_MAX - 2, 200), (DEPTH_MAX - 1, 413)] {
+        for (rounds, expected) in [(DEPTH_MAX - 2, 200), (DEPTH_MAX - 1, 413)] {
             for op in ["move", "copy"] {
-                assert_eq!(code((0..rounds).flat_map(|_| wrap(op)).collect()), expect, "{op} {rounds}");
+                assert_eq!(code((0..rounds).flat_map(|_| wrap(op)).collect()), expected, "{op} {rounds}");
             }
             for op in ["add", "replace"] {
-                assert_eq!(code((0..rounds).map(|n| append(op, n)).collect()), expect, "{op} {rounds}");
+                assert_eq!(code((0..rounds).map(|n| append(op, n)).collect()), expected, "{op} {rounds}");
             }
         }
     }
@@ -336,15 +338,17 @@ mod tests {
     #[test]
     fn reports_inapplicable_operations() {
         let doc = json!({"a": {"b": 1}, "l": [1]});
-        let check = |op: &str, path: &str, expect: &str| {
+        let check = |op: &str, path: &str, expected: &str| {
             let patch = json!([{"op": op, "path": path, "value": 2}]).to_string();
-            assert_eq!(json_patch_detailed(&doc, patch.as_bytes()), Ok(Err(expect.to_string())), "{patch}");
+            assert_eq!(json_patch_detailed(&doc, patch.as_bytes()), Ok(Err(expected.to_string())), "{patch}");
         };
+
         check("add", "/x/y", "add operation does not apply: doc is missing path: \"/x/y\": missing value");
         check("replace", "/x/y", "replace operation does not apply: doc is missing path: /x/y: missing value");
         check("replace", "/l/-", "replace operation does not apply: doc is missing key: /l/-: missing value");
-        let gone = "error in remove for path: '/a/c~1d': Unable to remove nonexistent key: c/d: missing value";
-        check("remove", "/a/c~1d", gone);
+
+        let missing_key = "error in remove for path: '/a/c~1d': Unable to remove nonexistent key: c/d: missing value";
+        check("remove", "/a/c~1d", missing_key);
         check("test", "/a/b", "testing path /a/b failed: test failed");
         check("twist", "/a", "Unexpected kind: twist");
     }
@@ -352,13 +356,14 @@ mod tests {
     #[test]
     fn applies_operations() {
         let doc = json!({"a": {"b": 1}, "l": [1, 2], "x/y": 3});
-        let check = |patch: Value, expect: Option<Value>| {
+        let check = |patch: Value, expected: Option<Value>| {
             let found = json_patch(&doc, patch.to_string().as_bytes());
-            match expect {
-                Some(expect) => assert_eq!(found, Ok(expect), "{patch}"),
-                None => assert_eq!(found.expect_err("refused").code(), 422, "{patch}"),
+            match expected {
+                Some(expected) => assert_eq!(found, Ok(expected), "{patch}"),
+                None => assert_eq!(found.expect_err("an invalid patch").code(), 422, "{patch}"),
             }
         };
+
         check(json!([]), Some(doc.clone()));
         check(
             json!([{"op": "add", "path": "/l/-", "value": 3}]),
@@ -388,8 +393,9 @@ mod tests {
         check(json!([{"op": "frob", "path": "/a"}]), None);
         check(json!([{"op": "add", "path": "/q/r", "value": 1}]), None);
         check(json!([{"op": "replace", "path": "", "value": {}}]), Some(json!({})));
+
         assert_eq!(
-            json_patch(&doc, b"[{").expect_err("cut").message,
+            json_patch(&doc, b"[{").expect_err("truncated JSON").message,
             "error decoding patch: unexpected end of JSON input"
         );
     }

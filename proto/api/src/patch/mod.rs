@@ -96,11 +96,18 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn merge_patches() {
-        let check = |doc: Value, patch: Value, expect: Value| assert_eq!(merge_patch(&doc, &patch), Ok(expect));
-        check(json!({"a": {"b": 1, "c": 2}}), json!({"a": {"b": null, "d": [1]}}), json!({"a": {"c": 2, "d": [1]}}));
-        check(json!({"a": [1]}), json!({"a": {"b": null, "c": {"d": null}}}), json!({"a": {"c": {}}}));
+    fn merge_patch_merges_objects_and_removes_nulls() {
+        for (doc, patch, expected) in [
+            (json!({"a": {"b": 1, "c": 2}}), json!({"a": {"b": null, "d": [1]}}), json!({"a": {"c": 2, "d": [1]}})),
+            (json!({"a": [1]}), json!({"a": {"b": null, "c": {"d": null}}}), json!({"a": {"c": {}}})),
+        ] {
+            assert_eq!(merge_patch(&doc, &patch), Ok(expected));
+        }
+
         assert_eq!(merge_patch(&json!({}), &json!(null)).expect_err("null").message, "Invalid JSON Patch");
-        assert_eq!(decode(b"{").expect_err("cut").message, "error decoding patch: unexpected end of JSON input");
+        assert_eq!(
+            decode(b"{").expect_err("truncated JSON").message,
+            "error decoding patch: unexpected end of JSON input"
+        );
     }
 }

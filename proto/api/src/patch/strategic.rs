@@ -366,10 +366,10 @@ mod tests {
     use crate::schema::Schema;
     use skiff_json::{Value, json};
 
-    fn check(kind: &str, doc: Value, patch: Value, expect: Value) {
+    fn check(kind: &str, doc: Value, patch: Value, expected: Value) {
         let group = if kind == "PodDisruptionBudget" { "policy" } else { "" };
         let def = Schema::builtin(group, "v1", kind).expect("a type");
-        assert_eq!(strategic(&def, &doc, &patch), Ok(expect), "{patch}");
+        assert_eq!(strategic(&def, &doc, &patch), Ok(expected), "{patch}");
     }
 
     fn ports(list: Value) -> Value {
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_by_key() {
+    fn lists_are_merged_by_key() {
         let doc = || ports(json!([{"name": "a", "port": 80}, {"name": "b", "port": 53}]));
         check(
             "Service",
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn directives() {
+    fn directives_and_patch_strategies_are_honoured() {
         check(
             "ConfigMap",
             json!({"data": {"a": "1", "b": "2"}}),

@@ -328,11 +328,12 @@ mod tests {
     use skiff_json::json;
 
     #[test]
-    fn unknown_fields_by_path() {
+    fn unknown_fields_are_reported_by_path() {
         let def = Schema::builtin("apps", "v1", "Deployment").expect("a type");
         let mut object = json!({"metadata": {"nothing": 1, "labels": {"any": "x"}}, "spec": {
             "template": {"spec": {"containers": [{"name": "a", "imagePulPolicy": "x", "resources": {"limits": {"cpu": 1}}}]}}, "foo": 1}});
         let found: Vec<String> = def.unknown_fields(&object).iter().map(|f| f.to_string()).collect();
+
         assert_eq!(
             found,
             [
@@ -341,14 +342,17 @@ mod tests {
                 "unknown field \"spec.foo\""
             ]
         );
+
         def.prune(&mut object);
         assert!(def.unknown_fields(&object).is_empty());
     }
 
     #[test]
-    fn type_errors() {
+    fn type_errors_have_upstream_messages() {
         let def = Schema::builtin("", "v1", "Pod").expect("a type");
-        let check = |object, expect: Option<&str>| assert_eq!(def.type_error(&object).as_deref(), expect, "{object}");
+        let check =
+            |object, expected: Option<&str>| assert_eq!(def.type_error(&object).as_deref(), expected, "{object}");
+
         check(json!({"spec": {"containers": [{"ports": [{"containerPort": 80}]}]}}), None);
         check(
             json!({"spec": {"containers": [{"ports": [{"containerPort": "x"}]}]}}),
@@ -370,10 +374,11 @@ mod tests {
             json!({"spec": {"containers": {}}}),
             Some("json: cannot unmarshal object into Go struct field PodSpec.spec.containers of type []v1.Container"),
         );
-        let at = |text: &str| json!({"metadata": {"creationTimestamp": text}});
-        check(at("2018-07-18T04:40:44+00:00"), None);
+
+        let created_at = |text: &str| json!({"metadata": {"creationTimestamp": text}});
+        check(created_at("2018-07-18T04:40:44+00:00"), None);
         check(
-            at("2018-07-18 04:40:44+00:00"),
+            created_at("2018-07-18 04:40:44+00:00"),
             Some(
                 r#"parsing time "2018-07-18 04:40:44+00:00" as "2006-01-02T15:04:05Z07:00": cannot parse " 04:40:44+00:00" as "T""#,
             ),

@@ -154,29 +154,33 @@ mod tests {
             |spec: &Value| json!({"type": "object", "properties": {"spec": spec, "status": {"type": "object"}}});
         let def = TypeDef::from_openapi(&schema(&spec)).expect("a schema");
         let defaulted = Defaulted::of(&def).expect("it has defaults");
-        let check = |spec: Value, expect: bool| {
+
+        let check = |spec: Value, expected: bool| {
             let object = json!({"kind": "Boat", "metadata": {"name": "a"}, "spec": spec, "status": {"length": 1}});
             let mut filled = object.clone();
             def.fill(&mut filled);
-            assert_eq!(filled != object, expect, "{object}");
-            assert_eq!(defaulted.lacks(object.to_string().as_bytes()), expect, "{object}");
+            assert_eq!(filled != object, expected, "{object}");
+            assert_eq!(defaulted.lacks(object.to_string().as_bytes()), expected, "{object}");
         };
-        let whole = |key: &str, value: Value| {
+
+        let complete_spec = |key: &str, value: Value| {
             let mut spec = json!({"length": 7, "flag": "white"});
             spec[key] = value;
             spec
         };
+
         check(json!({}), true);
         check(json!({"length": 7}), true);
-        check(whole("length", Value::Null), true);
-        check(whole("flag", Value::Null), false);
-        check(whole("crew", json!([])), false);
-        check(whole("crew", json!([{"name": "a", "role": "cook"}])), false);
-        check(whole("crew", json!([{"role": "cook"}, {"name": "a"}])), true);
-        check(whole("boats", json!({"x": {"role": "cook"}})), false);
-        check(whole("boats", json!({"x": {"role": "cook"}, "y": {}})), true);
-        check(whole("free", json!({"crew": [{}], "n": null})), false);
+        check(complete_spec("length", Value::Null), true);
+        check(complete_spec("flag", Value::Null), false);
+        check(complete_spec("crew", json!([])), false);
+        check(complete_spec("crew", json!([{"name": "a", "role": "cook"}])), false);
+        check(complete_spec("crew", json!([{"role": "cook"}, {"name": "a"}])), true);
+        check(complete_spec("boats", json!({"x": {"role": "cook"}})), false);
+        check(complete_spec("boats", json!({"x": {"role": "cook"}, "y": {}})), true);
+        check(complete_spec("free", json!({"crew": [{}], "n": null})), false);
         check(json!("odd"), false);
+
         assert!(
             Defaulted::of(&TypeDef::from_openapi(&schema(&json!({"type": "object"}))).expect("a schema")).is_none()
         );

@@ -300,10 +300,11 @@ mod tests {
     }
 
     #[test]
-    fn navigation() {
+    fn looks_up_shapes_by_path() {
         let pod = Schema::builtin("", "v1", "Pod").expect("pods have a type");
         let ports = pod.at(&["spec", "containers", "ports"]).expect("the path exists");
         let Shape::List(list) = ports else { panic!("a list") };
+
         assert_eq!(list.ownership, ListOwnership::Map(vec!["containerPort".into(), "protocol".into()]));
         assert_eq!(list.merge, ListMerge::Key("containerPort".into()));
         assert_eq!(pod.at(&["metadata", "labels", "x"]), Some(&Shape::String));

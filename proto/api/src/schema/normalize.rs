@@ -158,16 +158,16 @@ mod tests {
     use crate::schema::Schema;
     use skiff_json::{Value, json};
 
-    fn check(group: &str, kind: &str, mut object: Value, expect: Value) {
+    fn check(group: &str, kind: &str, mut object: Value, expected: Value) {
         let def = Schema::builtin(group, "v1", kind).expect("a type");
         def.normalize(&mut object);
-        assert_eq!(object, expect);
+        assert_eq!(object, expected);
         def.normalize(&mut object);
-        assert_eq!(object, expect, "twice");
+        assert_eq!(object, expected, "normalization is idempotent");
     }
 
     #[test]
-    fn round_trips() {
+    fn normalizes_like_a_round_trip_through_go_types() {
         check(
             "",
             "ConfigMap",

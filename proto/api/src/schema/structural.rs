@@ -258,18 +258,19 @@ mod tests {
 
     #[test]
     fn preserves_declared_fields_and_prunes_others() {
-        let check = |given: Value, unknown: &[&str], expect: Value| {
-            let mut object = given;
+        let check = |input: Value, unknown: &[&str], expected: Value| {
+            let mut object = input;
             let found: Vec<String> = boats().prune(&mut object).into_iter().map(|field| field.path).collect();
             assert_eq!(found, unknown);
             boats().normalize(&mut object);
             boats().fill(&mut object);
-            assert_eq!(object["spec"], expect);
-            let once = object.clone();
+            assert_eq!(object["spec"], expected);
+            let normalized_once = object.clone();
             boats().normalize(&mut object);
             boats().fill(&mut object);
-            assert_eq!(object, once, "twice");
+            assert_eq!(object, normalized_once, "normalization is idempotent");
         };
+
         check(json!({"spec": {}}), &[], json!({"length": 7}));
         check(
             json!({"spec": {"length": 0, "sail": "", "crew": []}}),
@@ -282,6 +283,7 @@ mod tests {
             &["spec.crew[0].x"],
             json!({"length": 1, "crew": [{"name": "a", "role": "hand"}, {"name": "b", "role": "cook"}], "cargo": {"y": [1]}}),
         );
+
         assert_eq!(boats().type_error(&json!({"spec": {"length": "x"}})), None, "left to constraint validation");
         assert!(
             boats().type_error(&json!({"metadata": {"labels": {"a": 1}}})).is_some(),
@@ -291,9 +293,10 @@ mod tests {
 
     #[test]
     fn missing_value_falls_back_to_default() {
-        let check = |object: Value, path: &[&str], expect: Option<Value>| {
-            assert_eq!(boats().value_at(&object, path).cloned(), expect, "{object} {path:?}");
+        let check = |object: Value, path: &[&str], expected: Option<Value>| {
+            assert_eq!(boats().value_at(&object, path).cloned(), expected, "{object} {path:?}");
         };
+
         check(json!({"spec": {"length": 3}}), &["spec", "length"], Some(json!(3)));
         check(json!({"spec": {"length": null}}), &["spec", "length"], Some(json!(7)));
         check(json!({"spec": {}}), &["spec", "length"], Some(json!(7)));
@@ -309,6 +312,7 @@ mod tests {
             "m": {"type": "object", "additionalProperties": {"type": "string"}}, "l": {"type": "array", "items": {"type": "string"}}}});
         let mut object = json!({"a": null, "b": null, "c": null, "m": {"x": null, "y": ""}, "l": [null]});
         TypeDef::from_openapi(&schema).expect("a schema").fill(&mut object);
+
         assert_eq!(object, json!({"a": "d", "c": null, "m": {"y": ""}, "l": [null]}));
     }
 
@@ -319,29 +323,32 @@ mod tests {
         let schema = json!({"type": "object", "properties": {"template": inner}});
         let mut object = json!({"template": {"kind": "Pod", "metadata": {"name": "x", "odd": 1}, "spec": {"kept": 1}}});
         let unknown = TypeDef::from_openapi(&schema).expect("a schema").prune(&mut object);
+
         assert_eq!(unknown.iter().map(|u| u.path.as_str()).collect::<Vec<_>>(), ["template.metadata.odd"]);
         assert_eq!(object["template"], json!({"kind": "Pod", "metadata": {"name": "x"}, "spec": {"kept": 1}}));
     }
 
     #[test]
     fn rejects_non_structural_schemas() {
-        let check = |schema: Value, path: &str, why: &str| {
+        let check = |schema: Value, path: &str, fragment: &str| {
             let error = TypeDef::from_openapi(&schema).expect_err(path);
             assert_eq!(error.path, path);
-            assert!(error.why.contains(why), "{error}");
+            assert!(error.why.contains(fragment), "{error}");
         };
-        let of = |spec: Value| json!({"type": "object", "properties": {"spec": spec}});
-        check(of(json!({})), "properties.spec", "no type");
-        check(of(json!({"type": "text"})), "properties.spec", "unknown type");
-        check(of(json!({"type": "array"})), "properties.spec", "without items");
+
+        let with_spec = |spec: Value| json!({"type": "object", "properties": {"spec": spec}});
+        check(with_spec(json!({})), "properties.spec", "no type");
+        check(with_spec(json!({"type": "text"})), "properties.spec", "unknown type");
+        check(with_spec(json!({"type": "array"})), "properties.spec", "without items");
+
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "items": {"type": "object"}});
-        check(of(list), "properties.spec", "list-map-keys");
+        check(with_spec(list), "properties.spec", "list-map-keys");
         for wrap in [
             |inner: Value| json!({"type": "array", "items": inner}),
             |inner| json!({"type": "object", "properties": {"a": inner}}),
         ] {
             let deep = (0..100).fold(json!({"type": "string"}), |inner, _| wrap(inner));
-            let error = TypeDef::from_openapi(&of(deep)).expect_err("too deep");
+            let error = TypeDef::from_openapi(&with_spec(deep)).expect_err("too deep");
             assert!(error.why.contains("levels deep"), "{error}");
         }
     }

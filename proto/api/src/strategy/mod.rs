@@ -198,6 +198,7 @@ mod tests {
         let mut old =
             json!({"metadata": {"name": "d", "uid": "u"}, "spec": {"replicas": 1}, "status": {"replicas": 9}});
         prepare_for_create(&kind, &mut old);
+
         assert_eq!((meta::generation(&old), old.get("status")), (1, Some(&json!({}))));
         let check = |new: Value, generation: i64| {
             let mut new = new;
@@ -205,6 +206,7 @@ mod tests {
             assert_eq!(meta::generation(&new), generation, "{new}");
             assert_eq!(meta::uid(&new), "u");
         };
+
         let spec = old["spec"].clone();
         check(json!({"metadata": {"name": "d", "labels": {"a": "b"}}, "spec": spec}), 1);
         check(json!({"metadata": {"name": "d", "annotations": {"a": "b"}}, "spec": spec}), 2);
@@ -212,10 +214,12 @@ mod tests {
     }
 
     #[test]
-    fn grace_periods() {
+    fn grace_period_depends_on_the_pod_and_the_request() {
         let kind = kinds::by_resource("", "v1", "pods").expect("pods");
-        let check =
-            |pod: Value, requested: Option<i64>, expect: i64| assert_eq!(grace_period(&kind, &pod, requested), expect);
+        let check = |pod: Value, requested: Option<i64>, expected: i64| {
+            assert_eq!(grace_period(&kind, &pod, requested), expected)
+        };
+
         check(json!({"spec": {}}), None, 0);
         let running =
             || json!({"spec": {"nodeName": "n", "terminationGracePeriodSeconds": 5}, "status": {"phase": "Running"}});

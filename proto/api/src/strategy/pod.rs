@@ -130,9 +130,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quality_of_service() {
+    fn qos_class_follows_requests_and_limits() {
         let pod = |resources: Value| json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
-        for (resources, expect) in [
+        for (resources, expected) in [
             (json!({}), "BestEffort"),
             (json!({"requests": {"cpu": "0"}}), "BestEffort"),
             (json!({"requests": {"cpu": "1"}}), "Burstable"),
@@ -140,7 +140,7 @@ mod tests {
             (json!({"requests": {"cpu": "1", "memory": "1"}, "limits": {"cpu": "2", "memory": "1"}}), "Burstable"),
             (json!({"limits": {"example.com/gpu": "2"}}), "BestEffort"),
         ] {
-            assert_eq!(qos_class(&pod(resources.clone())), expect, "{resources}");
+            assert_eq!(qos_class(&pod(resources.clone())), expected, "{resources}");
         }
     }
 }

@@ -46,11 +46,11 @@ mod tests {
     use crate::kinds;
 
     #[test]
-    fn cells_fit_columns() {
+    fn every_row_has_one_cell_per_column() {
         let now = Timestamp::UNIX_EPOCH;
         for kind in kinds::builtin().served() {
-            let odd = [skiff_json::json!({}), skiff_json::json!({"metadata": 1, "spec": [], "status": "x"})];
-            for object in odd {
+            let malformed = [skiff_json::json!({}), skiff_json::json!({"metadata": 1, "spec": [], "status": "x"})];
+            for object in malformed {
                 assert_eq!(columns(kind).len(), row(kind, &object, now).len(), "{}", kind.kind);
             }
         }

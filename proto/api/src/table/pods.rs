@@ -209,6 +209,7 @@ mod tests {
             let cells = cells(&pod, now);
             assert_eq!((&cells[0], &cells[1], &cells[2]), (&json!(ready), &json!(summary), &json!(restarts)), "{pod}");
         };
+
         let spec = || json!({"containers": [{"name": "c"}]});
         check(json!({"spec": spec(), "status": {"phase": "Pending"}}), "0/1", "Pending", "0");
         check(

@@ -98,15 +98,16 @@ mod tests {
 
     #[test]
     fn rejects_invalid_api_services() {
-        let check = |change: Value, expect: &[&str]| {
+        let check = |change: Value, expected: &[&str]| {
             let mut object = json!({"metadata": {"name": "v1.sea.example.com"}, "spec": {
                 "group": "sea.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 100}});
             object["spec"].as_object_mut().expect("a spec").extend(change.as_object().expect("fields").clone());
             let mut errors = Vec::new();
             all(&mut errors, &object);
             let found: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
-            assert_eq!(found, expect, "{change}");
+            assert_eq!(found, expected, "{change}");
         };
+
         let service = json!({"namespace": "shop", "name": "api", "port": 443});
         check(json!({}), &[]);
         check(json!({"service": service, "caBundle": "YQ=="}), &[]);

@@ -242,52 +242,66 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    fn check(change: Value, expect: &[&str]) {
+    fn check(change: Value, expected: &[&str]) {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let mut spec = json!({"minReplicas": 1, "maxReplicas": 3, "scaleTargetRef": target});
         for (key, value) in change.as_object().expect("fields of a spec") {
             spec[key] = value.clone();
         }
+
         let mut errors = Vec::new();
         autoscaler(&mut errors, &json!({"spec": spec}));
-        let raw: Vec<_> = errors.iter().map(ToString::to_string).collect();
-        assert_eq!(raw, expect, "{change}");
+        let messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(messages, expected, "{change}");
     }
 
-    fn by(kind: &str, field: &str, source: Value) -> Value {
+    fn with_metric(kind: &str, field: &str, source: Value) -> Value {
         json!({"metrics": [{"type": kind, field: source}]})
     }
 
     #[test]
     fn validates_replica_bounds() {
         check(json!({}), &[]);
-        let least = "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1";
+        let min_too_low = "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1";
         let zero = "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas";
-        check(json!({"minReplicas": 0}), &[least, zero]);
-        let most = "spec.maxReplicas: Invalid value: 2: must be greater than or equal to `minReplicas`";
-        check(json!({"minReplicas": 3, "maxReplicas": 2}), &[most]);
+        check(json!({"minReplicas": 0}), &[min_too_low, zero]);
+
+        let max_too_low = "spec.maxReplicas: Invalid value: 2: must be greater than or equal to `minReplicas`";
+        check(json!({"minReplicas": 3, "maxReplicas": 2}), &[max_too_low]);
     }
 
     #[test]
     fn validates_metrics() {
-        let half = json!({"type": "Utilization", "averageUtilization": 50});
-        check(by("Resource", "resource", json!({"name": "cpu", "target": half})), &[]);
+        let half_utilization = json!({"type": "Utilization", "averageUtilization": 50});
+        check(with_metric("Resource", "resource", json!({"name": "cpu", "target": half_utilization})), &[]);
+
         let path = "spec.metrics[0]";
         let missing = format!("{path}.resource: Required value: must populate information for the given metric source");
         check(json!({"metrics": [{"type": "Resource"}]}), &[&missing]);
-        let other = format!("{path}.pods: Forbidden: must populate the given metric source only");
+
+        let extra_source = format!("{path}.pods: Forbidden: must populate the given metric source only");
         let source = json!({"metric": {"name": "a"}, "target": {"type": "AverageValue", "averageValue": "1"}});
-        check(json!({"metrics": [{"type": "Resource", "resource": {}, "pods": source}]}), &[&other]);
-        let none = json!({"type": "Utilization", "averageUtilization": 0});
+        check(json!({"metrics": [{"type": "Resource", "resource": {}, "pods": source}]}), &[&extra_source]);
+
+        let zero_utilization = json!({"type": "Utilization", "averageUtilization": 0});
         let zero = format!("{path}.resource.target.averageUtilization: Invalid value: 0: must be greater than 0");
-        check(by("Resource", "resource", json!({"name": "cpu", "target": none})), &[&zero]);
-        let open = format!(
+        check(with_metric("Resource", "resource", json!({"name": "cpu", "target": zero_utilization})), &[&zero]);
+
+        let no_target_value = format!(
             "{path}.resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization"
         );
-        check(by("Resource", "resource", json!({"name": "cpu", "target": {"type": "Utilization"}})), &[&open]);
-        let many = json!({"type": "AverageValue", "averageValue": "-5"});
+        check(
+            with_metric("Resource", "resource", json!({"name": "cpu", "target": {"type": "Utilization"}})),
+            &[&no_target_value],
+        );
+
+        let negative_target = json!({"type": "AverageValue", "averageValue": "-5"});
         let negative = format!("{path}.pods.target.averageValue: Invalid value: \"-5\": must be positive");
-        check(by("Pods", "pods", json!({"metric": {"name": "requests"}, "target": many})), &[&negative]);
+        check(
+            with_metric("Pods", "pods", json!({"metric": {"name": "requests"}, "target": negative_target})),
+            &[&negative],
+        );
+
         let unknown = format!(
             "{path}.type: Unsupported value: \"Sun\": supported values: \"ContainerResource\", \"External\", \"Object\", \"Pods\", \"Resource\""
         );
@@ -296,19 +310,22 @@ mod tests {
 
     #[test]
     fn validates_scaling_behavior() {
-        let up = |rules: Value| json!({"behavior": {"scaleUp": rules}});
-        let one = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}]);
-        check(up(json!({"policies": one})), &[]);
+        let scale_up = |rules: Value| json!({"behavior": {"scaleUp": rules}});
+        let valid_policies = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}]);
+        check(scale_up(json!({"policies": valid_policies})), &[]);
+
         let path = "spec.behavior.scaleUp";
-        let never = format!("{path}.policies: Required value: must specify at least one Policy");
-        check(up(json!({"policies": []})), &[&never]);
-        let long =
+        let no_policies = format!("{path}.policies: Required value: must specify at least one Policy");
+        check(scale_up(json!({"policies": []})), &[&no_policies]);
+
+        let window_too_long =
             format!("{path}.stabilizationWindowSeconds: Invalid value: 3601: must be less than or equal to 3600");
-        check(up(json!({"policies": one, "stabilizationWindowSeconds": 3601})), &[&long]);
-        let odd = json!([{"type": "Pods", "value": 0, "periodSeconds": 1801}]);
+        check(scale_up(json!({"policies": valid_policies, "stabilizationWindowSeconds": 3601})), &[&window_too_long]);
+
+        let invalid_policies = json!([{"type": "Pods", "value": 0, "periodSeconds": 1801}]);
         let value = format!("{path}.policies[0].value: Invalid value: 0: must be greater than zero");
         let period =
             format!("{path}.policies[0].periodSeconds: Invalid value: 1801: must be less than or equal to 1800");
-        check(up(json!({"policies": odd})), &[&value, &period]);
+        check(scale_up(json!({"policies": invalid_policies})), &[&value, &period]);
     }
 }

@@ -501,11 +501,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn indexes() {
-        for (text, expect) in
+    fn counts_indexes_in_increasing_ranges() {
+        for (text, expected) in
             [("0,2-4", Ok(4)), ("", Ok(0)), ("3,1", Err("non-increasing order, previous: 3, current: 1"))]
         {
-            assert_eq!(count_indexes(text, 5), expect.map_err(String::from), "{text}");
+            assert_eq!(count_indexes(text, 5), expected.map_err(String::from), "{text}");
         }
     }
 }

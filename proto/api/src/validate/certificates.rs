@@ -101,13 +101,14 @@ mod tests {
 
     #[test]
     fn status_certificate_must_contain_only_certificates() {
-        let check = |pem: &str, expect: &[&str]| {
+        let check = |pem: &str, expected: &[&str]| {
             let mut errors = Errors::new();
             let new = json!({"status": {"certificate": skiff_types::base64::encode(pem.as_bytes())}});
             change(&mut errors, &new, &json!({}), false);
             let found: Vec<_> = errors.iter().map(|error| error.detail.as_str()).collect();
-            assert_eq!(found, expect, "{pem}");
+            assert_eq!(found, expected, "{pem}");
         };
+
         let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
         check(&block("CERTIFICATE"), &[]);
         check(&block("CERTIFICATE").repeat(2), &[]);

@@ -184,26 +184,29 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
+    fn check(rule: fn(&mut Errors, &Value), object: Value, expected: &[&str]) {
         let mut errors = Errors::new();
         rule(&mut errors, &object);
         let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
-        assert!(fits, "{object}: {found:?}");
+        let is_match =
+            found.len() == expected.len() && found.iter().zip(expected).all(|(found, part)| found.contains(part));
+
+        assert!(is_match, "{object}: {found:?}");
     }
 
     #[test]
-    fn slices() {
-        let of = |change: Value| {
+    fn validates_resource_slices() {
+        let slice_with = |change: Value| {
             let mut spec =
                 json!({"driver": "d.example.com", "pool": {"name": "p", "resourceSliceCount": 1}, "nodeName": "n"});
             spec.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
             json!({"spec": spec})
         };
-        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "b"}]})), &[]);
-        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "a"}]})), &["devices[1]: Duplicate value"]);
-        check(slice, of(json!({"allNodes": true})), &["but multiple fields are set"]);
-        check(slice, of(json!({"nodeName": null})), &["spec: Required value: exactly one of"]);
-        check(slice, of(json!({"pool": {"name": "p"}})), &["resourceSliceCount: Invalid value: 0"]);
+
+        check(slice, slice_with(json!({"devices": [{"name": "a"}, {"name": "b"}]})), &[]);
+        check(slice, slice_with(json!({"devices": [{"name": "a"}, {"name": "a"}]})), &["devices[1]: Duplicate value"]);
+        check(slice, slice_with(json!({"allNodes": true})), &["but multiple fields are set"]);
+        check(slice, slice_with(json!({"nodeName": null})), &["spec: Required value: exactly one of"]);
+        check(slice, slice_with(json!({"pool": {"name": "p"}})), &["resourceSliceCount: Invalid value: 0"]);
     }
 }

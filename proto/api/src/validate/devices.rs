@@ -361,19 +361,21 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
+    fn check(rule: fn(&mut Errors, &Value), object: Value, expected: &[&str]) {
         let mut errors = Errors::new();
         rule(&mut errors, &object);
         let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
-        assert!(fits, "{object}: {found:?}");
+        let is_match =
+            found.len() == expected.len() && found.iter().zip(expected).all(|(found, part)| found.contains(part));
+
+        assert!(is_match, "{object}: {found:?}");
     }
 
     #[test]
-    fn claims() {
-        let of = |devices: Value| json!({"spec": {"devices": devices}});
-        let exactly = |one: Value| of(json!({"requests": [{"name": "a", "exactly": one}]}));
-        check(claim, of(json!({})), &[]);
+    fn validates_resource_claims() {
+        let claim_with = |devices: Value| json!({"spec": {"devices": devices}});
+        let exactly = |request: Value| claim_with(json!({"requests": [{"name": "a", "exactly": request}]}));
+        check(claim, claim_with(json!({})), &[]);
         check(claim, exactly(json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1})), &[]);
         check(claim, exactly(json!({})), &["exactly.deviceClassName: Required value"]);
         check(
@@ -391,17 +393,26 @@ mod tests {
             exactly(json!({"deviceClassName": "g", "selectors": [{}]})),
             &["selectors[0].cel: Required value"],
         );
-        check(claim, of(json!({"requests": [{"name": "a"}]})), &["exactly one of `exactly` or `firstAvailable`"]);
+        check(
+            claim,
+            claim_with(json!({"requests": [{"name": "a"}]})),
+            &["exactly one of `exactly` or `firstAvailable`"],
+        );
+
         let first = json!({"name": "b", "deviceClassName": "g"});
         let requests = json!([{"name": "a", "firstAvailable": [first]}]);
         check(
             claim,
-            of(json!({"requests": requests, "constraints": [{"requests": ["a", "a/b"], "matchAttribute": "a.b/c"}]})),
+            claim_with(
+                json!({"requests": requests, "constraints": [{"requests": ["a", "a/b"], "matchAttribute": "a.b/c"}]}),
+            ),
             &[],
         );
         check(
             claim,
-            of(json!({"requests": requests, "constraints": [{"requests": ["a/c"], "matchAttribute": "a.b/c"}]})),
+            claim_with(
+                json!({"requests": requests, "constraints": [{"requests": ["a/c"], "matchAttribute": "a.b/c"}]}),
+            ),
             &["requests[0]: Invalid value: \"a/c\""],
         );
     }

@@ -221,72 +221,100 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    /// `expect` has one substring per error, in order.
-    fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
+    /// `expected` has one substring per error, in order.
+    fn check(rule: fn(&mut Errors, &Value), object: Value, expected: &[&str]) {
         let mut errors = Errors::new();
         rule(&mut errors, &object);
-        assert_errors(&errors, expect, &object);
+        assert_errors(&errors, expected, &object);
     }
 
-    fn changes(rule: fn(&mut Errors, &Value, &Value), new: Value, old: Value, expect: &[&str]) {
+    fn check_update(rule: fn(&mut Errors, &Value, &Value), new: Value, old: Value, expected: &[&str]) {
         let mut errors = Errors::new();
         rule(&mut errors, &new, &old);
-        assert_errors(&errors, expect, &new);
+        assert_errors(&errors, expected, &new);
     }
 
-    fn assert_errors(errors: &Errors, expect: &[&str], object: &Value) {
+    fn assert_errors(errors: &Errors, expected: &[&str], object: &Value) {
         let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
-        assert!(fits, "{object}: {found:?}");
+        let is_match =
+            found.len() == expected.len() && found.iter().zip(expected).all(|(found, part)| found.contains(part));
+        assert!(is_match, "{object}: {found:?}");
     }
 
     #[test]
-    fn drivers() {
-        let of = |spec: Value| json!({"spec": spec});
-        check(driver, of(json!({"fsGroupPolicy": "File", "volumeLifecycleModes": ["Ephemeral"]})), &[]);
-        check(driver, of(json!({"fsGroupPolicy": "Some"})), &["spec.fsGroupPolicy: Unsupported value: \"Some\""]);
-        check(driver, of(json!({"volumeLifecycleModes": ["Once"]})), &["volumeLifecycleModes: Unsupported value"]);
+    fn validates_csi_drivers() {
+        let csi_driver = |spec: Value| json!({"spec": spec});
+        check(driver, csi_driver(json!({"fsGroupPolicy": "File", "volumeLifecycleModes": ["Ephemeral"]})), &[]);
+        check(
+            driver,
+            csi_driver(json!({"fsGroupPolicy": "Some"})),
+            &["spec.fsGroupPolicy: Unsupported value: \"Some\""],
+        );
+        check(
+            driver,
+            csi_driver(json!({"volumeLifecycleModes": ["Once"]})),
+            &["volumeLifecycleModes: Unsupported value"],
+        );
+
         let tokens = json!([{"audience": "a", "expirationSeconds": 599}, {"audience": "a"}]);
-        check(driver, of(json!({"tokenRequests": tokens})), &["less than 10 minutes", "[1].audience: Duplicate"]);
-        let old = || of(json!({"attachRequired": true, "podInfoOnMount": true}));
-        changes(
+        check(
+            driver,
+            csi_driver(json!({"tokenRequests": tokens})),
+            &["less than 10 minutes", "[1].audience: Duplicate"],
+        );
+
+        let old = || csi_driver(json!({"attachRequired": true, "podInfoOnMount": true}));
+        check_update(
             driver_change,
-            of(json!({"attachRequired": false})),
+            csi_driver(json!({"attachRequired": false})),
             old(),
             &["attachedRequired: Invalid value: false: field is"],
         );
-        changes(driver_change, of(json!({"attachRequired": true})), old(), &[]);
+        check_update(driver_change, csi_driver(json!({"attachRequired": true})), old(), &[]);
     }
 
     #[test]
     fn validates_csi_nodes() {
-        let of = |drivers: Value| json!({"spec": {"drivers": drivers}});
-        let good = || json!({"name": "d.example.com", "nodeID": "n", "topologyKeys": ["zone"]});
-        check(node, of(json!([good()])), &[]);
-        check(node, of(json!([good(), good()])), &["drivers[1].name: Duplicate value"]);
-        check(node, of(json!([{"name": "d"}])), &["nodeID: Required value"]);
-        let mut grown = good();
+        let csi_node = |drivers: Value| json!({"spec": {"drivers": drivers}});
+        let valid_driver = || json!({"name": "d.example.com", "nodeID": "n", "topologyKeys": ["zone"]});
+        check(node, csi_node(json!([valid_driver()])), &[]);
+        check(node, csi_node(json!([valid_driver(), valid_driver()])), &["drivers[1].name: Duplicate value"]);
+        check(node, csi_node(json!([{"name": "d"}])), &["nodeID: Required value"]);
+
+        let mut grown = valid_driver();
         grown["allocatable"] = json!({"count": 3});
-        changes(node_change, of(json!([grown])), of(json!([good()])), &[]);
-        let mut moved = good();
+        check_update(node_change, csi_node(json!([grown])), csi_node(json!([valid_driver()])), &[]);
+
+        let mut moved = valid_driver();
         moved["nodeID"] = json!("m");
-        changes(node_change, of(json!([moved])), of(json!([good()])), &["field is immutable"]);
-        changes(node_change, of(json!([])), of(json!([good()])), &[]);
+        check_update(node_change, csi_node(json!([moved])), csi_node(json!([valid_driver()])), &["field is immutable"]);
+        check_update(node_change, csi_node(json!([])), csi_node(json!([valid_driver()])), &[]);
     }
 
     #[test]
     fn validates_attachments_classes_and_capacity() {
-        let of = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
-        check(attachment, of(json!({"persistentVolumeName": "v"})), &[]);
-        check(attachment, of(json!({})), &["must specify exactly one of inlineVolumeSpec"]);
-        check(attachment, of(json!({"persistentVolumeName": ""})), &["must specify non empty"]);
-        changes(same_spec, of(json!({})), of(json!({"persistentVolumeName": "v"})), &["spec: Invalid value"]);
+        let attachment_with = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
+        check(attachment, attachment_with(json!({"persistentVolumeName": "v"})), &[]);
+        check(attachment, attachment_with(json!({})), &["must specify exactly one of inlineVolumeSpec"]);
+        check(attachment, attachment_with(json!({"persistentVolumeName": ""})), &["must specify non empty"]);
+        check_update(
+            same_spec,
+            attachment_with(json!({})),
+            attachment_with(json!({"persistentVolumeName": "v"})),
+            &["spec: Invalid value"],
+        );
         check(attributes_class, json!({"driverName": "d", "parameters": {"iops": "1"}}), &[]);
         check(attributes_class, json!({}), &["driverName: Required", "parameters: Required value: must contain"]);
+
         let class = |iops: &str| json!({"driverName": "d", "parameters": {"iops": iops}});
-        changes(attributes_class_change, class("1"), class("2"), &["updates to parameters are forbidden."]);
+        check_update(attributes_class_change, class("1"), class("2"), &["updates to parameters are forbidden."]);
         check(capacity, json!({"storageClassName": "a", "capacity": "1Gi"}), &[]);
         check(capacity, json!({"capacity": "-1"}), &["storageClassName: Required value", "capacity: Invalid value"]);
-        changes(capacity_change, json!({"storageClassName": "b"}), json!({"storageClassName": "a"}), &["immutable"]);
+        check_update(
+            capacity_change,
+            json!({"storageClassName": "b"}),
+            json!({"storageClassName": "a"}),
+            &["immutable"],
+        );
     }
 }

@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn validates_flow_schemas() {
-        let check = |change: Value, expect: &[&str]| {
+        let check = |change: Value, expected: &[&str]| {
             let rule = json!({"subjects": [{"kind": "User", "user": {"name": "ann"}}],
                 "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["a"]}]});
             let mut object = json!({"metadata": {"name": "a"}, "spec": {
@@ -371,17 +371,19 @@ mod tests {
             object["spec"] = crate::patch::merge_patch(&object["spec"], &change).expect("a merge patch");
             let mut errors = Errors::new();
             flow_schema(&mut errors, &object);
-            assert_eq!(fields(&errors), expect, "{change}: {errors:?}");
+            assert_eq!(fields(&errors), expected, "{change}: {errors:?}");
         };
+
         check(json!({}), &[]);
         check(json!({"matchingPrecedence": 1}), &["spec.matchingPrecedence"]);
         check(json!({"matchingPrecedence": 10001}), &["spec.matchingPrecedence"]);
         check(json!({"priorityLevelConfiguration": null}), &["spec.priorityLevelConfiguration.name"]);
         check(json!({"distinguisherMethod": {"type": "ByMood"}}), &["spec.distinguisherMethod.type"]);
         check(json!({"rules": [{}]}), &["spec.rules[0].subjects", "spec.rules[0]"]);
+
         let rule = json!({"subjects": [{"kind": "Group", "user": {"name": "ann"}}, {"kind": "Dog"}],
             "nonResourceRules": [{"verbs": ["*", "get"], "nonResourceURLs": ["a", "/a*", "/a/*"]}]});
-        let expect = [
+        let expected = [
             "spec.rules[0].subjects[0].group",
             "spec.rules[0].subjects[0].user",
             "spec.rules[0].subjects[1].kind",
@@ -389,21 +391,24 @@ mod tests {
             "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]",
             "spec.rules[0].nonResourceRules[0].nonResourceURLs[1]",
         ];
-        check(json!({"rules": [rule]}), &expect);
+
+        check(json!({"rules": [rule]}), &expected);
     }
 
     #[test]
     fn validates_priority_levels() {
-        let check = |name: &str, spec: Value, expect: &[&str]| {
+        let check = |name: &str, spec: Value, expected: &[&str]| {
             let mut errors = Errors::new();
             level(&mut errors, &json!({"metadata": {"name": name}, "spec": spec}));
-            assert_eq!(fields(&errors), expect, "{name} {spec}: {errors:?}");
+            assert_eq!(fields(&errors), expected, "{name} {spec}: {errors:?}");
         };
+
         let queued = |queues: i64, hand: i64| {
             json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue",
                 "queuing": {"queues": queues, "handSize": hand, "queueLengthLimit": 1}}}})
         };
         let hand = "spec.limited.limitResponse.queuing.handSize";
+
         check("a", queued(128, 6), &[]);
         check("a", queued(4, 5), &[hand]);
         check("a", queued(10_000_000, 3), &[hand]);

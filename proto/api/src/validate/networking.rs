@@ -396,13 +396,14 @@ mod tests {
 
     #[test]
     fn validates_service_cidrs() {
-        let of = |ranges: &[&str]| json!({"spec": {"cidrs": ranges}});
+        let service_cidr = |ranges: &[&str]| json!({"spec": {"cidrs": ranges}});
         let fields = |errors: &Errors| errors.iter().map(|error| error.field.clone()).collect::<Vec<_>>().join(" ");
-        let check = |ranges: &[&str], expect: &str| {
+        let check = |ranges: &[&str], expected: &str| {
             let mut errors = Errors::new();
-            service_ranges(&mut errors, &of(ranges));
-            assert_eq!(fields(&errors), expect, "{ranges:?}");
+            service_ranges(&mut errors, &service_cidr(ranges));
+            assert_eq!(fields(&errors), expected, "{ranges:?}");
         };
+
         check(&["10.0.0.0/24"], "");
         check(&["10.0.0.0/24", "fd00::/64"], "");
         check(&[], "spec.cidrs");
@@ -412,11 +413,13 @@ mod tests {
         check(&["0.0.0.0/0"], "");
         check(&["10.0.0.0"], "spec.cidrs[0]");
         check(&["10.0.0.0/24", "10.1.0.0/24"], "spec.cidrs");
-        let check = |old: &[&str], new: &[&str], expect: &str| {
+
+        let check = |old: &[&str], new: &[&str], expected: &str| {
             let mut errors = Errors::new();
-            service_ranges_update(&mut errors, &of(new), &of(old));
-            assert_eq!(fields(&errors), expect, "{old:?} {new:?}");
+            service_ranges_update(&mut errors, &service_cidr(new), &service_cidr(old));
+            assert_eq!(fields(&errors), expected, "{old:?} {new:?}");
         };
+
         check(&["10.0.0.0/24"], &["10.0.0.0/24"], "");
         check(&["10.0.0.0/24"], &["10.0.0.0/23"], "spec.cidrs[0]");
         check(&["10.0.0.0/24"], &["10.0.0.0/24", "fd00::/64"], "");

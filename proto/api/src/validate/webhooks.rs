@@ -178,22 +178,24 @@ mod tests {
     use super::*;
     use skiff_json::json;
 
-    /// Validates a valid webhook with one change. `expect` has one substring per error, in order.
-    fn check(change: &str, value: Value, expect: &[&str]) {
+    /// Validates a valid webhook with one change. `expected` has one substring per error, in order.
+    fn check(pointer: &str, value: Value, expected: &[&str]) {
         let mut webhook = json!({
             "name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
             "clientConfig": {"service": {"name": "s", "namespace": "n", "path": "/x"}},
             "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}],
         });
-        match webhook.pointer_mut(change) {
-            Some(place) => *place = value.clone(),
-            None => webhook[change.trim_start_matches('/')] = value.clone(),
+        match webhook.pointer_mut(pointer) {
+            Some(field) => *field = value.clone(),
+            None => webhook[pointer.trim_start_matches('/')] = value.clone(),
         }
         let mut errors = Errors::new();
         all(&mut errors, &json!({"webhooks": [webhook]}));
         let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
-        assert!(fits, "{change} {value}: {found:?}");
+        let is_match =
+            found.len() == expected.len() && found.iter().zip(expected).all(|(found, part)| found.contains(part));
+
+        assert!(is_match, "{pointer} {value}: {found:?}");
     }
 
     #[test]
@@ -233,16 +235,19 @@ mod tests {
 
     #[test]
     fn client_config_must_use_https() {
-        let url = |url: &str, expect: &[&str]| check("/clientConfig", json!({"url": url}), expect);
+        let url = |url: &str, expected: &[&str]| check("/clientConfig", json!({"url": url}), expected);
         url("https://a.example/x", &[]);
         url("https://[::1]:9443", &[]);
         url("http://a.example", &["Invalid value: \"http\": 'https' is the only allowed URL scheme"]);
         url("a.example", &["'https' is the only allowed URL scheme", "host must be provided"]);
         url("https://u:p@a.example/?q#f", &["user information", "fragments are not", "query parameters are not"]);
-        let service = |service: Value, expect: &[&str]| check("/clientConfig", json!({"service": service}), expect);
+
+        let service = |service: Value, expected: &[&str]| check("/clientConfig", json!({"service": service}), expected);
         service(json!({"name": "s", "namespace": "n", "port": 0}), &["port is not valid: must be between 1 and 65535"]);
         service(json!({"name": "s"}), &["service.namespace: Required value: service namespace is required"]);
-        let path = |path: &str, expect: &[&str]| service(json!({"name": "s", "namespace": "n", "path": path}), expect);
+
+        let path =
+            |path: &str, expected: &[&str]| service(json!({"name": "s", "namespace": "n", "path": path}), expected);
         path("/", &[]);
         path("/a/b/", &[]);
         path("//", &["segment[0] may not be empty"]);

@@ -135,44 +135,49 @@ mod tests {
 
     #[test]
     fn isolates_only_listed_policy_types() {
-        let check = |spec: Value, ingress: Option<usize>, egress: Option<usize>| {
+        for (spec, ingress, egress) in [
+            (json!({"podSelector": {}, "policyTypes": ["Ingress"]}), Some(0), None),
+            (json!({"podSelector": {}, "policyTypes": ["Egress"], "ingress": [{}]}), None, Some(0)),
+            (json!({"policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}, {}]}), Some(1), Some(2)),
+        ] {
             let policy = policy(spec.clone());
             let rules = |rules: &Option<Vec<Rule>>| rules.as_ref().map(Vec::len);
             assert_eq!((rules(&policy.ingress), rules(&policy.egress)), (ingress, egress), "{spec}");
-        };
-        check(json!({"podSelector": {}, "policyTypes": ["Ingress"]}), Some(0), None);
-        check(json!({"podSelector": {}, "policyTypes": ["Egress"], "ingress": [{}]}), None, Some(0));
-        check(json!({"policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}, {}]}), Some(1), Some(2));
+        }
     }
 
     /// An empty list allows everything. A list of malformed entries allows nothing.
     #[test]
     fn malformed_rules_allow_nothing() {
-        let check = |rule: Value, peers: Option<usize>, ports: Option<usize>| {
+        for (rule, peers, ports) in [
+            (json!({}), None, None),
+            (json!({"from": [], "ports": []}), None, None),
+            (json!({"from": [{}], "ports": [{"port": 70000}]}), Some(0), Some(0)),
+            (json!({"from": [{"podSelector": {}}], "ports": [{}]}), Some(1), Some(1)),
+        ] {
             let policy = policy(json!({"policyTypes": ["Ingress"], "ingress": [rule]}));
             let rule = &policy.ingress.unwrap()[0];
             assert_eq!((rule.peers.as_ref().map(Vec::len), rule.ports.as_ref().map(Vec::len)), (peers, ports));
-        };
-        check(json!({}), None, None);
-        check(json!({"from": [], "ports": []}), None, None);
-        check(json!({"from": [{}], "ports": [{"port": 70000}]}), Some(0), Some(0));
-        check(json!({"from": [{"podSelector": {}}], "ports": [{}]}), Some(1), Some(1));
+        }
     }
 
     #[test]
     fn selections_match_namespaces() {
-        let meant = |peer: Value, namespace: &str, label: &str| {
+        let selects = |peer: Value, namespace: &str, label: &str| {
             let policy = policy(json!({"policyTypes": ["Egress"], "egress": [{"to": [peer]}]}));
             let labels = Labels::from([("team".to_owned(), label.to_owned())]);
-            let all = policy.selections();
-            all.iter().any(|pods| pods.matches_namespace(namespace, &labels) && matches(&pods.pods, &labels))
+            let selections = policy.selections();
+            selections.iter().any(|pods| pods.matches_namespace(namespace, &labels) && matches(&pods.pods, &labels))
         };
-        let (own, other) = (json!({"podSelector": {}}), json!({"namespaceSelector": {"matchLabels": {"team": "a"}}}));
-        assert!(meant(own.clone(), "d", "a") && !meant(own, "e", "a"));
-        assert!(meant(other.clone(), "e", "a") && !meant(other, "d", "b"));
+
+        let same_namespace = json!({"podSelector": {}});
+        let by_namespace_label = json!({"namespaceSelector": {"matchLabels": {"team": "a"}}});
+        assert!(selects(same_namespace.clone(), "d", "a") && !selects(same_namespace, "e", "a"));
+        assert!(selects(by_namespace_label.clone(), "e", "a") && !selects(by_namespace_label, "d", "b"));
+
         let both = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"team": "a"}}});
-        assert!(meant(both.clone(), "e", "a") && !meant(both, "e", "b"));
-        assert!(!meant(json!({"ipBlock": {"cidr": "0.0.0.0/0"}}), "d", "a"));
+        assert!(selects(both.clone(), "e", "a") && !selects(both, "e", "b"));
+        assert!(!selects(json!({"ipBlock": {"cidr": "0.0.0.0/0"}}), "d", "a"));
     }
 
     /// A named egress port requires the pods that define that name.

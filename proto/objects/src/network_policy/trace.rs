@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn reports_deciding_policy() {
-        let pod = |app: &str, last: u8| TraceEndpoint {
-            ip: Some(IpAddr::from([10, 42, 0, last])),
+        let pod = |app: &str, last_octet: u8| TraceEndpoint {
+            ip: Some(IpAddr::from([10, 42, 0, last_octet])),
             pod: Some(Pod {
                 namespace: "d".into(),
                 labels: Labels::from([("app".to_owned(), app.to_owned())]),
@@ -118,18 +118,21 @@ mod tests {
                 ..Pod::default()
             }),
         };
+
         let outside = TraceEndpoint { ip: Some(IpAddr::from([192, 0, 2, 1])), pod: None };
-        let check = |specs: &[Value], from: &TraceEndpoint, port: u16, expect: Verdict| {
+        let check = |specs: &[Value], from: &TraceEndpoint, port: u16, expected: Verdict| {
             let policies: Vec<_> = specs.iter().map(|spec| NetworkPolicy::new("d", spec)).collect();
             let named = ["p0", "p1"].into_iter().zip(&policies);
             let target = Target { port, protocol: "TCP".into() };
-            assert_eq!(verdict(named, Direction::Ingress, from, &pod("db", 1), &target), expect, "{specs:?}");
+            assert_eq!(verdict(named, Direction::Ingress, from, &pod("db", 1), &target), expected, "{specs:?}");
         };
+
         let deny = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
         let client = json!([{"ports": [{"port": 1}]}, {"from": [{"podSelector": {"matchLabels": {"app": "web"}}}], "ports": [{"port": "http"}]}]);
         let client = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": client});
         let block = json!([{"from": [{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}}]}]);
         let block = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": block});
+
         check(&[], &pod("web", 2), 8080, Verdict::Open);
         check(&[json!({"policyTypes": ["Egress"]})], &pod("web", 2), 8080, Verdict::Open);
         check(std::slice::from_ref(&deny), &pod("web", 2), 8080, Verdict::Denied(vec!["p0".into()]));

@@ -318,29 +318,37 @@ mod tests {
 
     #[test]
     fn validates_names() {
-        let check = |rule: fn(&str) -> Vec<String>, value: &str, ok: bool| {
-            assert_eq!(rule(value).is_empty(), ok, "{value:?}: {:?}", rule(value));
+        let check = |rule: fn(&str) -> Vec<String>, value: &str, is_valid: bool| {
+            assert_eq!(rule(value).is_empty(), is_valid, "{value:?}: {:?}", rule(value));
         };
-        for (value, ok) in [("a", true), ("a-b", true), ("", false), ("-a", false), ("A", false), ("a.b", false)] {
-            check(dns1123_label, value, ok);
+
+        for (value, is_valid) in [("a", true), ("a-b", true), ("", false), ("-a", false), ("A", false), ("a.b", false)]
+        {
+            check(dns1123_label, value, is_valid);
         }
-        for (value, ok) in [("a.b", true), ("a..b", false), ("", false), (".a", false)] {
-            check(dns1123_subdomain, value, ok);
+
+        for (value, is_valid) in [("a.b", true), ("a..b", false), ("", false), (".a", false)] {
+            check(dns1123_subdomain, value, is_valid);
         }
-        for (value, ok) in [("a", true), ("1a", false), ("", false)] {
-            check(dns1035_label, value, ok);
+
+        for (value, is_valid) in [("a", true), ("1a", false), ("", false)] {
+            check(dns1035_label, value, is_valid);
         }
-        for (value, ok) in [("a/b", true), ("/b", false), ("a/", false), ("a/b/c", false), ("A_b.c", true)] {
-            check(qualified_name, value, ok);
+
+        for (value, is_valid) in [("a/b", true), ("/b", false), ("a/", false), ("a/b/c", false), ("A_b.c", true)] {
+            check(qualified_name, value, is_valid);
         }
-        for (value, ok) in [("", true), ("x_Y.z", true), ("-x", false)] {
-            check(label_value, value, ok);
+
+        for (value, is_valid) in [("", true), ("x_Y.z", true), ("-x", false)] {
+            check(label_value, value, is_valid);
         }
-        for (value, ok) in [("http", true), ("80", false), ("a--b", false), ("waytoolongportname", false)] {
-            check(port_name, value, ok);
+
+        for (value, is_valid) in [("http", true), ("80", false), ("a--b", false), ("waytoolongportname", false)] {
+            check(port_name, value, is_valid);
         }
-        for (value, ok) in [("A", true), ("a=b", false), ("", false), ("a b", true)] {
-            check(env_var_name, value, ok);
+
+        for (value, is_valid) in [("A", true), ("a=b", false), ("", false), ("a b", true)] {
+            check(env_var_name, value, is_valid);
         }
     }
 }

@@ -12,7 +12,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
+    fn nonzero_durations_below_a_millisecond_are_rejected() {
         assert_eq!(["1ms", "1us", "0s"].map(read), [Some(Duration::from_millis(1)), None, Some(Duration::ZERO)]);
     }
 }

@@ -257,13 +257,14 @@ mod tests {
 
     #[test]
     fn joins_lines_and_strips_comments() {
-        let check = |file: &str, expect: &[&str]| assert_eq!(texts(file).unwrap(), expect, "{file:?}");
+        let check = |file: &str, expected: &[&str]| assert_eq!(texts(file).unwrap(), expected, "{file:?}");
         check("FROM a\n\n  # x\n  RUN b  \r\n", &["FROM a", "RUN b  "]);
         check("RUN echo a \\\n# comment\n  b", &["RUN echo a   b"]);
         check("RUN a \\  \n\n   \\\n b\nRUN c", &["RUN a     b", "RUN c"]);
         check("RUN a \\\\\nRUN b", &["RUN a \\\\", "RUN b"]);
         check("\u{feff}FROM a \\", &["FROM a "]);
         check("# escape=`\nCOPY a c:\\\nRUN b `\n c", &["COPY a c:\\", "RUN b  c"]);
+
         // No directive can follow a comment.
         check("# about\n# escape=`\nRUN a `\nRUN b", &["RUN a `", "RUN b"]);
         check("# unknown=1\n# escape=`\nRUN a `\nRUN b", &["RUN a `", "RUN b"]);
@@ -272,37 +273,45 @@ mod tests {
 
     #[test]
     fn reads_files_as_editors_save_them() {
-        let wide: Vec<u8> = "\u{feff}FROM a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [&wide[..], b"# Gr\xfc\xdfe\nFROM a\n", b"# x\rFROM a\r"] {
+        let utf16: Vec<u8> = "\u{feff}FROM a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [&utf16[..], b"# Gr\xfc\xdfe\nFROM a\n", b"# x\rFROM a\r"] {
             assert_eq!(read("f", bytes).unwrap().lines[0].text, "FROM a");
         }
         assert!(read("f", b"COPY <<E /\n# \xfc\nE\n").is_err(), "the content of a file must not change");
     }
 
     #[test]
-    fn directives() {
-        let check = |file: &str, expect: &str| {
-            let got = texts(file).err().unwrap_or_default();
-            assert!(if expect.is_empty() { got.is_empty() } else { got.contains(expect) }, "{file:?}: {got}");
-        };
-        check("# syntax=docker/dockerfile:1\n#  eScApe = \\\nFROM a", "");
-        check("# syntax = docker.io/docker/dockerfile:1.7-labs@sha256:12\n# check=skip=all", "");
-        check("# syntax=mirror.example:5000/docker/dockerfile:experimental", "");
-        check("# syntax=example.com/other:1", "is not supported");
-        check("# syntax=docker/dockerfile:2", "is not supported");
-        check("# escape=x", "cannot escape");
-        check("# escape=\\\n# escape=\\", "already");
+    fn validates_parser_directives() {
+        for (file, expected) in [
+            ("# syntax=docker/dockerfile:1\n#  eScApe = \\\nFROM a", ""),
+            ("# syntax = docker.io/docker/dockerfile:1.7-labs@sha256:12\n# check=skip=all", ""),
+            ("# syntax=mirror.example:5000/docker/dockerfile:experimental", ""),
+            ("# syntax=example.com/other:1", "is not supported"),
+            ("# syntax=docker/dockerfile:2", "is not supported"),
+            ("# escape=x", "cannot escape"),
+            ("# escape=\\\n# escape=\\", "already"),
+        ] {
+            let message = texts(file).err().unwrap_or_default();
+            assert!(
+                if expected.is_empty() { message.is_empty() } else { message.contains(expected) },
+                "{file:?}: {message}"
+            );
+        }
     }
 
     #[test]
-    fn documents() {
-        let check = |file: &str, expect: &[(&str, bool, &str)]| {
+    fn parses_here_documents() {
+        let check = |file: &str, expected: &[(&str, bool, &str)]| {
             let lines = read("f", file.as_bytes()).unwrap().lines;
-            let got: Vec<_> =
-                lines[0].documents.iter().map(|one| (one.name.as_str(), one.expand, one.text.as_str())).collect();
-            assert_eq!(got, expect, "{file:?}");
+            let documents: Vec<_> = lines[0]
+                .documents
+                .iter()
+                .map(|document| (document.name.as_str(), document.expand, document.text.as_str()))
+                .collect();
+            assert_eq!(documents, expected, "{file:?}");
             assert_eq!(lines.len(), 2, "{file:?}");
         };
+
         check("RUN <<EOF\n a\n# b\n\nEOF\nRUN x", &[("EOF", true, " a\n# b\n\n")]);
         check("RUN cat <<-'E' | tr a b\n\ta\n\tE\nRUN x", &[("E", false, "a\n")]);
         check("COPY <<a <<\"b\" /x/\n1\na\n2\nb\nRUN x", &[("a", true, "1\n"), ("b", false, "2\n")]);
@@ -312,15 +321,17 @@ mod tests {
         check("RUN cat << 'E' >x\na\nE\nRUN x", &[("E", false, "a\n")]);
         check("RUN echo $(( 1 << n ))\nRUN x", &[]);
         check("LABEL a=<<EOF\nRUN x", &[]);
+
         assert!(texts("RUN <<EOF\na").err().is_some_and(|message| message.contains("does not end")));
     }
 
     #[test]
     fn reports_exceeded_limits() {
-        let check = |file: Vec<u8>, expect: &str| {
+        let check = |file: Vec<u8>, expected: &str| {
             let message = read("f", &file).err().map(|error| error.message).unwrap_or_default();
-            assert!(message.contains(expect), "{message}");
+            assert!(message.contains(expected), "{message}");
         };
+
         check(vec![b'#'; 10 << 20], "more than the 4194304");
         check("ENV a=b\n".repeat(100_000).into_bytes(), "more than 10000 instructions");
         check(b"FROM a\xff".to_vec(), "this instruction is not UTF-8");

@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words() {
-        let check = |text: &str, expect: &[&str]| assert_eq!(split(text, '\\'), expect, "{text:?}");
+    fn splits_at_unquoted_whitespace() {
+        let check = |text: &str, expected: &[&str]| assert_eq!(split(text, '\\'), expected, "{text:?}");
         check(" a  b\t", &["a", "b"]);
         check(r#"a="b c" 'd e'f g\ h"#, &[r#"a="b c""#, "'d e'f", r"g\ h"]);
         check(r#""a\" b" c"#, &[r#""a\" b""#, "c"]);
@@ -91,11 +91,12 @@ mod tests {
 
     #[test]
     fn flags_come_first() {
-        let check = |text: &str, expect: &[(&str, Option<&str>)], rest: &str| {
-            let (flags, left) = flags(text, '\\');
+        let check = |text: &str, expected: &[(&str, Option<&str>)], expected_remainder: &str| {
+            let (flags, remainder) = flags(text, '\\');
             let flags: Vec<_> = flags.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
-            assert_eq!((flags.as_slice(), left), (expect, rest), "{text:?}");
+            assert_eq!((flags.as_slice(), remainder), (expected, expected_remainder), "{text:?}");
         };
+
         check("--from=a --link b --c", &[("from", Some("a")), ("link", None)], "b --c");
         check("--a=\"x y\" z", &[("a", Some("\"x y\""))], "z");
         check("-- --b", &[], "--b");
@@ -104,11 +105,16 @@ mod tests {
     }
 
     #[test]
-    fn json_or_not() {
-        let check = |text: &str, expect: Option<Result<Vec<&str>, ()>>| {
-            let got = json(text).map(|got| got.map_err(drop));
-            assert_eq!(got, expect.map(|e| e.map(|words| words.into_iter().map(String::from).collect())), "{text:?}");
+    fn distinguishes_exec_form_from_shell_form() {
+        let check = |text: &str, expected: Option<Result<Vec<&str>, ()>>| {
+            let parsed = json(text).map(|parsed| parsed.map_err(drop));
+            assert_eq!(
+                parsed,
+                expected.map(|e| e.map(|words| words.into_iter().map(String::from).collect())),
+                "{text:?}"
+            );
         };
+
         check(r#" ["a", "b c"] "#, Some(Ok(vec!["a", "b c"])));
         check("[]", Some(Ok(vec![])));
         check("[1]", Some(Err(())));

@@ -89,6 +89,7 @@ mod tests {
             command.args(["-c", script]);
             run_helper(command, "gcr.io").map(|found| found.map(|found| (found.username, found.password))).map_err(drop)
         };
+
         let echo = r#"printf '{"Username":"%s","Secret":"%s"}' "$0" "$(cat)""#;
         assert_eq!(run(echo), Ok(Some(("get".into(), "gcr.io".into()))));
         assert_eq!(run("echo credentials not found in native keychain; exit 1"), Ok(None));

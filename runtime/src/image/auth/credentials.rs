@@ -97,31 +97,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn docker_configurations() {
+    fn finds_the_most_specific_docker_config_entry() {
         let config =
             br#"{"auths":{"https://index.docker.io/v1/":{"auth":"aHViOnB3"},"quay.io":{"username":"q","password":"1"},
             "quay.io/team":{"username":"t","password":"2"},"*.example.com":{"username":"e","password":"3"},
             "azure.example":{"auth":"MDAwMDo=","identitytoken":"r"}}}"#;
-        let check = |image: &str, expect: Option<&str>| {
+
+        for (image, expected) in [
+            ("nginx", Some("hub:pw")),
+            ("quay.io/a/b", Some("q:1")),
+            ("quay.io/team/b", Some("t:2")),
+            ("quay.io/teams/b", Some("q:1")),
+            ("registry.example.com/x", Some("e:3")),
+            ("azure.example/x", Some("<token>:r")),
+            ("ghcr.io/x/y", None),
+        ] {
             let name = ImageName::parse(image).unwrap();
-            let got = Credentials::from_docker_config(config, &name)
+            let actual = Credentials::from_docker_config(config, &name)
                 .map(|found| format!("{}:{}", found.username, found.password));
-            assert_eq!(got.as_deref(), expect, "{image}");
-        };
-        check("nginx", Some("hub:pw"));
-        check("quay.io/a/b", Some("q:1"));
-        check("quay.io/team/b", Some("t:2"));
-        check("quay.io/teams/b", Some("q:1"));
-        check("registry.example.com/x", Some("e:3"));
-        check("azure.example/x", Some("<token>:r"));
-        check("ghcr.io/x/y", None);
+            assert_eq!(actual.as_deref(), expected, "{image}");
+        }
     }
 
     #[test]
     fn every_matching_entry_is_returned() {
         let config = br#"{"auths":{"*.r.*.example":{"auth":"YTp\nwdw"},"eu-*.r.a.example/team":{"Username":"b","auth":null},
             "https://eu-1.r.a.example/v2/team/web":{"username":"stale","auth":"Yzpwdw=="},"*.example:5000":{"username":"d"}}}"#;
-        for (image, expect) in [
+        for (image, expected) in [
             ("eu-1.r.a.example/team/web", "cba"),
             ("eu-2.r.a.example/teams", "ab"),
             ("eu-1.r.a.example:5000/team/web", ""),
@@ -129,7 +131,7 @@ mod tests {
             ("x.example:5000/web", "d"),
         ] {
             let found = Credentials::all_from_docker_config(config, &ImageName::parse(image).unwrap());
-            assert_eq!(found.into_iter().map(|found| found.username).collect::<String>(), expect, "{image}");
+            assert_eq!(found.into_iter().map(|found| found.username).collect::<String>(), expected, "{image}");
         }
     }
 }

@@ -58,9 +58,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns() {
+    fn patterns_match_host_port_and_path() {
         let check =
-            |pattern: &str, image: &str, expect| assert_eq!(covers(pattern, image), expect, "{pattern} {image}");
+            |pattern: &str, image: &str, expected| assert_eq!(covers(pattern, image), expected, "{pattern} {image}");
         check("r.example", "r.example/web", true);
         check("r.example", "r.example.evil/web", false);
         check("*.r.*.example", "123.r.north-1.example/a/b", true);

@@ -147,8 +147,9 @@ mod tests {
 
     #[test]
     fn this_program_has_a_loader_and_libc() {
-        let needs = libraries(&std::env::current_exe().unwrap()).unwrap();
-        let names: Vec<_> = needs.iter().map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect();
+        let dependencies = libraries(&std::env::current_exe().unwrap()).unwrap();
+        let names: Vec<_> =
+            dependencies.iter().map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect();
         assert!(names.iter().any(|name| name.starts_with("ld-linux")), "{names:?}");
         assert!(names.iter().any(|name| name.starts_with("libc.so")), "{names:?}");
     }

@@ -249,33 +249,41 @@ mod tests {
         let huge = header(EntryType::GNULongName, RECORD_BYTES_MAX + 1).as_bytes().to_vec();
         let pax = b"19 size=1024\n20 a=b\n".to_vec();
         let pax_size = [header(EntryType::XHeader, 13).as_bytes().to_vec(), block(b"13 size=1024\n")].concat();
-        let check = |parts: &[&[u8]], fits: bool| {
+
+        let check = |parts: &[&[u8]], is_accepted: bool| {
             let bytes = parts.concat();
-            assert_eq!(read(&bytes).is_ok(), fits, "{:?}", read(&bytes));
+            assert_eq!(read(&bytes).is_ok(), is_accepted, "{:?}", read(&bytes));
         };
+
         let file = |size: u64| header(EntryType::Regular, size).as_bytes().to_vec();
         check(&[&huge], false);
         for kind in [EntryType::GNULongLink, EntryType::XHeader, EntryType::XGlobalHeader] {
             check(&[header(kind, u64::from(u32::MAX)).as_bytes()], false);
         }
+
         check(&[&file(3), &block(b"abc"), &huge], false);
         check(&[&file(0), &huge], false);
-        // Content that looks like a header is content.
+
+        // File content that looks like a header is not parsed as one.
         check(&[&file(512), &huge, &[0; 1024]], true);
-        // A size that a PAX record gives counts, in place of the header's own.
+
+        // The size in a PAX record overrides the size in the header.
         check(&[&pax_size, &file(0), &huge, &huge, &[0; 1024]], true);
         check(&[&pax_size, &file(0), &[0; 1024], &huge], false);
         check(&[&header(EntryType::XHeader, pax.len() as u64).as_bytes()[..], &block(&pax), &file(0), &huge], false);
+
         let broken = [header(EntryType::XHeader, 15).as_bytes().to_vec(), block(b"x\n13 size=1024\n")].concat();
         check(&[&broken, &file(0), &huge], false);
+
         // After the end mark nothing is read.
         check(&[&file(0), &[0; 512], &huge], true);
+
         let longest = vec![b'n'; RECORD_BYTES_MAX as usize];
         check(&[header(EntryType::GNULongName, RECORD_BYTES_MAX).as_bytes(), &longest, &file(0)], true);
     }
 
     #[test]
-    fn it_agrees_with_the_library() {
+    fn accepts_archives_written_by_the_tar_crate() {
         let mut builder = tar::Builder::new(Vec::new());
         for (name, size) in
             [("a", 0), (&"long/".repeat(60)[..], 511), ("b", 512), ("c", 513), (&"d".repeat(300), 9_999)]
@@ -285,6 +293,7 @@ mod tests {
             header.set_mode(0o644);
             builder.append_data(&mut header, format!("{name}x"), io::repeat(b'z').take(size)).unwrap();
         }
+
         let bytes = builder.into_inner().unwrap();
         let mut archive = tar::Archive::new(TarGuard::new(&bytes[..]));
         assert_eq!(archive.entries().unwrap().map(|entry| entry.unwrap().size()).sum::<u64>(), 511 + 512 + 513 + 9_999);

@@ -168,7 +168,10 @@ mod tests {
 
     #[test]
     fn limits_peer_size_and_time() {
-        let check = |is_packed, size, bytes, s| assert_eq!(bounds(is_packed, size), (bytes, Duration::from_secs(s)));
+        let check = |is_packed, size, bytes, seconds| {
+            assert_eq!(bounds(is_packed, size), (bytes, Duration::from_secs(seconds)))
+        };
+
         check(false, 1 << 20, 1 << 20, 10);
         check(true, 100 << 20, 600 << 20, 60);
         check(true, u64::MAX, u64::MAX, (1 << 43) + 9);

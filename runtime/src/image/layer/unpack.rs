@@ -468,10 +468,10 @@ mod tests {
         let dir = temp.path().join("dir");
         let target = dir.join("layer");
         fs::create_dir_all(dir.join("beside")).unwrap();
-        let check = |entries: &[(&str, EntryType, &str)], fits: bool| {
+        let check = |entries: &[(&str, EntryType, &str)], is_accepted: bool| {
             let _ = skiff_tree::remove_dir_all(&target);
             fs::create_dir_all(&target).unwrap();
-            assert_eq!(unpack(&tar_of(entries)[..], &target).is_ok(), fits, "{entries:?}");
+            assert_eq!(unpack(&tar_of(entries)[..], &target).is_ok(), is_accepted, "{entries:?}");
             assert!(dir.join("beside").is_dir(), "{entries:?}");
             assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "{entries:?}");
         };
@@ -491,15 +491,18 @@ mod tests {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(b"hello").unwrap();
         let zstd = [0x28, 0xb5, 0x2f, 0xfd, 0x04, 0x58, 0x29, 0, 0, b'h', b'e', b'l', b'l', b'o'];
-        let check = |bytes: &[u8], expect: Option<&[u8]>| {
+
+        let check = |bytes: &[u8], expected: Option<&[u8]>| {
             let mut out = Vec::new();
-            let got = decompress(bytes).and_then(|mut reader| reader.read_to_end(&mut out));
-            assert_eq!(got.is_ok().then_some(out.as_slice()), expect);
+            let result = decompress(bytes).and_then(|mut reader| reader.read_to_end(&mut out));
+            assert_eq!(result.is_ok().then_some(out.as_slice()), expected);
         };
+
         check(b"hello", Some(b"hello"));
         check(b"", Some(b""));
         check(&[0x50, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 7], Some(b""));
         check(&gzip.finish().unwrap(), Some(b"hello"));
+
         let mut out = Vec::new();
         if decompress(&zstd[..]).and_then(|mut reader| reader.read_to_end(&mut out)).is_ok() {
             assert_eq!(out, b"hello");

@@ -49,15 +49,16 @@ mod tests {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
     #[test]
-    fn frames() {
-        let check = |parts: &[&[u8]], expect: Option<&str>| {
-            assert_eq!(io::read_to_string(MultiFrameDecoder::new(&parts.concat()[..])).ok().as_deref(), expect);
+    fn skippable_frames_are_ignored() {
+        let check = |parts: &[&[u8]], expected: Option<&str>| {
+            assert_eq!(io::read_to_string(MultiFrameDecoder::new(&parts.concat()[..])).ok().as_deref(), expected);
         };
-        let [one, two] = ["one", "two"].map(|text| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest));
-        let skipped = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'n', b'o'];
-        check(&[&one], Some("one"));
-        check(&[&one, &skipped, &two, &skipped], Some("onetwo"));
-        check(&[&one, &two[..8]], None);
-        check(&[&one, b"junk"], None);
+
+        let [first, second] = ["one", "two"].map(|text| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest));
+        let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'n', b'o'];
+        check(&[&first], Some("one"));
+        check(&[&first, &skippable, &second, &skippable], Some("onetwo"));
+        check(&[&first, &second[..8]], None);
+        check(&[&first, b"junk"], None);
     }
 }

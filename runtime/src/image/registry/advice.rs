@@ -163,20 +163,26 @@ fn trust_advice(registry: &str) -> String {
 mod tests {
     use super::*;
 
-    fn assert_advice(got: Option<String>, part: &str) {
-        assert!(got.as_ref().map_or(part.is_empty(), |got| !part.is_empty() && got.contains(part)), "{part}: {got:?}");
+    fn assert_advice(advice: Option<String>, expected: &str) {
+        assert!(
+            advice.as_ref().map_or(expected.is_empty(), |advice| !expected.is_empty() && advice.contains(expected)),
+            "{expected}: {advice:?}"
+        );
     }
 
     #[test]
     fn advises_on_connection_errors() {
-        let check = |cause: &str, part: &str| assert_advice(advice_for_connection("r:5000", cause), part);
-        check("received corrupt message of type InvalidContentType", "--insecure-registry r:5000");
-        check("invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))", "--registry-ca r:5000=FILE");
-        check("invalid peer certificate: UnknownIssuer", "/etc/skiff/registries/r:5000/ca.crt");
-        check("invalid HTTP version parsed", "use TLS");
-        check("dns error: failed to lookup address information", "name servers");
-        check("tcp connect error: Connection refused", "that it is running");
-        check("something new", "");
+        for (cause, expected) in [
+            ("received corrupt message of type InvalidContentType", "--insecure-registry r:5000"),
+            ("invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))", "--registry-ca r:5000=FILE"),
+            ("invalid peer certificate: UnknownIssuer", "/etc/skiff/registries/r:5000/ca.crt"),
+            ("invalid HTTP version parsed", "use TLS"),
+            ("dns error: failed to lookup address information", "name servers"),
+            ("tcp connect error: Connection refused", "that it is running"),
+            ("something new", ""),
+        ] {
+            assert_advice(advice_for_connection("r:5000", cause), expected);
+        }
     }
 
     #[tokio::test]
@@ -200,8 +206,9 @@ mod tests {
     #[test]
     fn advises_on_error_statuses() {
         let pull = Attempt { registry: "r", with_password: false, pushing: false };
-        let check =
-            |attempt, status, cause: &str, part: &str| assert_advice(advice_for_status(attempt, status, cause), part);
+        let check = |attempt, status, cause: &str, expected: &str| {
+            assert_advice(advice_for_status(attempt, status, cause), expected)
+        };
         check(pull, 400, "plain HTTP at an HTTPS port", "use TLS");
         check(pull, 400, "", "");
         check(pull, 401, "", "imagePullSecrets");

@@ -545,9 +545,9 @@ mod tests {
     fn retry_after_has_seconds_or_a_date() {
         let now = jiff::Timestamp::from_second(60).unwrap();
         let dates = [("Thu, 01 Jan 1970 00:01:20 GMT", Some(20)), ("Thu, 01 Jan 1970 00:00:00 GMT", Some(0))];
-        for (value, expect) in [("7", Some(7)), ("soon", None)].into_iter().chain(dates) {
+        for (value, expected) in [("7", Some(7)), ("soon", None)].into_iter().chain(dates) {
             let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(value))]);
-            assert_eq!(retry_after_seconds(&headers, now), expect, "{value}");
+            assert_eq!(retry_after_seconds(&headers, now), expected, "{value}");
         }
     }
 
@@ -567,6 +567,7 @@ mod tests {
                 progress.notify_one();
             }
         };
+
         assert!(unless_stalled(upload(STALL_TIMEOUT / 2), &progress).await.is_ok());
         assert!(matches!(unless_stalled(upload(STALL_TIMEOUT * 3), &progress).await, Err(RegistryError::Stalled)));
     }

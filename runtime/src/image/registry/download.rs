@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn computes_response_start_offset() {
-        let check = |range, length, expect| assert_eq!(start(range, length, 40, 100).ok(), expect, "{range:?}");
+        let check = |range, length, expected| assert_eq!(start(range, length, 40, 100).ok(), expected, "{range:?}");
         check(None, Some(100), Some(0));
         check(None, None, Some(0));
         check(None, Some(99), None);
@@ -157,13 +157,14 @@ mod tests {
 
     #[test]
     fn retries_only_transient_errors() {
-        let check = |fault: RegistryError, stalled_attempts, expect: Option<u64>| {
+        let check = |error: RegistryError, stalled_attempts, expected: Option<u64>| {
             assert_eq!(
-                pause(&fault, stalled_attempts),
-                expect.map(Duration::from_millis),
-                "{fault} {stalled_attempts}"
+                pause(&error, stalled_attempts),
+                expected.map(Duration::from_millis),
+                "{error} {stalled_attempts}"
             );
         };
+
         check(RegistryError::Interrupted(1, 2), 0, Some(0));
         check(RegistryError::Interrupted(1, 2), 3, Some(2000));
         check(RegistryError::Interrupted(1, 2), 4, None);

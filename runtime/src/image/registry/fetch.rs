@@ -216,12 +216,13 @@ mod tests {
 
     #[test]
     fn manifests_have_bounds() {
-        let check = |config: Option<u64>, layers: &[u64], expect: bool| {
+        let check = |config: Option<u64>, layers: &[u64], expected: bool| {
             let blob = |size| Descriptor { size, ..Descriptor::default() };
             let layers = layers.iter().copied().map(blob).collect();
             let manifest = Manifest { config: config.map(blob), layers, ..Manifest::default() };
-            assert_eq!(configuration(&manifest).is_ok(), expect, "{config:?} {}", manifest.layers.len());
+            assert_eq!(configuration(&manifest).is_ok(), expected, "{config:?} {}", manifest.layers.len());
         };
+
         check(Some(DOCUMENT_BYTES_MAX), &[BLOB_BYTES_MAX; LAYERS_MAX], true);
         check(None, &[1], false);
         check(Some(DOCUMENT_BYTES_MAX + 1), &[1], false);

@@ -161,27 +161,33 @@ mod tests {
 
     #[test]
     fn parses_mirror_files() {
-        let check = |text: &str, expect: &str| {
-            let show = |at: &Endpoint| format!("{} {} {}", at.plain, at.host, at.repository);
-            let got = mirrors(text, "library/web").map(|all| all.iter().map(show).collect::<Vec<_>>().join(", "));
-            assert_eq!(got.unwrap_or_else(|why| why[..6].to_owned()), expect, "{text}");
-        };
-        check("# none\n\n", "");
-        check("m.example", "false m.example library/web");
-        check("https://m.example:8443/hub/ # ours", "false m.example:8443 hub/library/web");
-        check("http://a:5000\r\n[::1]:1/x/y", "true a:5000 library/web, false [::1]:1 x/y/library/web");
-        check("a\n\nftp://b", "line 3");
-        check("https://user:secret@m.example", "line 1");
-        check("a/x b/y", "line 1");
+        for (text, expected) in [
+            ("# none\n\n", ""),
+            ("m.example", "false m.example library/web"),
+            ("https://m.example:8443/hub/ # ours", "false m.example:8443 hub/library/web"),
+            ("http://a:5000\r\n[::1]:1/x/y", "true a:5000 library/web, false [::1]:1 x/y/library/web"),
+            ("a\n\nftp://b", "line 3"),
+            ("https://user:secret@m.example", "line 1"),
+            ("a/x b/y", "line 1"),
+        ] {
+            let describe =
+                |endpoint: &Endpoint| format!("{} {} {}", endpoint.plain, endpoint.host, endpoint.repository);
+            let actual = mirrors(text, "library/web")
+                .map(|endpoints| endpoints.iter().map(describe).collect::<Vec<_>>().join(", "));
+            assert_eq!(actual.unwrap_or_else(|error| error[..6].to_owned()), expected, "{text}");
+        }
     }
 
     #[test]
     fn recognizes_loopback_registries() {
-        let check = |registry: &str, expect: bool| assert_eq!(is_local(registry), expect, "{registry}");
-        check("localhost:5000", true);
-        check("127.0.0.2", true);
-        check("[::1]:5000", true);
-        check("127.evil.example", false);
-        check("localhost.example", false);
+        for (registry, expected) in [
+            ("localhost:5000", true),
+            ("127.0.0.2", true),
+            ("[::1]:5000", true),
+            ("127.evil.example", false),
+            ("localhost.example", false),
+        ] {
+            assert_eq!(is_local(registry), expected, "{registry}");
+        }
     }
 }

@@ -113,53 +113,65 @@ fn address(url: &Url) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn reach(registry: &str) -> AddressPolicy {
+    fn policy(registry: &str) -> AddressPolicy {
         AddressPolicy::of(&Url::parse(&format!("https://{registry}")).unwrap())
     }
 
     #[test]
     fn blocks_metadata_and_loopback_targets() {
-        let check = |registry: &str, to: &str, expect: bool| {
-            assert_eq!(reach(registry).block_reason(&Url::parse(to).unwrap()).is_none(), expect, "{registry} to {to}");
+        let check = |registry: &str, target: &str, expected: bool| {
+            assert_eq!(
+                policy(registry).block_reason(&Url::parse(target).unwrap()).is_none(),
+                expected,
+                "{registry} to {target}"
+            );
         };
+
         check("r.example", "https://layers.example/x", true);
         check("r.example", "http://10.0.0.9:9000/x", true);
         check("r.example", "file:///etc/shadow", false);
-        for here in ["127.0.0.1:2379", "LOCALHOST", "[::1]", "[::ffff:127.0.0.1]", "2130706433"] {
-            check("r.example", &format!("http://{here}/"), false);
-            check("localhost:5000", &format!("http://{here}/"), true);
+
+        for loopback in ["127.0.0.1:2379", "LOCALHOST", "[::1]", "[::ffff:127.0.0.1]", "2130706433"] {
+            check("r.example", &format!("http://{loopback}/"), false);
+            check("localhost:5000", &format!("http://{loopback}/"), true);
         }
-        let spelt = ["169.254.169.254", "0xa9fea9fe", "[::ffff:a9fe:a9fe]", "r.example@169.254.170.2"];
-        for never in spelt.into_iter().chain(["[fd00:ec2::254]", "[fe80::1]", "100.100.100.200", "0.0.0.0", "[::]"]) {
-            for registry in ["r.example", "127.0.0.1:5000", never] {
-                check(registry, &format!("http://{never}/"), false);
+
+        let metadata_spellings = ["169.254.169.254", "0xa9fea9fe", "[::ffff:a9fe:a9fe]", "r.example@169.254.170.2"];
+        for blocked in
+            metadata_spellings.into_iter().chain(["[fd00:ec2::254]", "[fe80::1]", "100.100.100.200", "0.0.0.0", "[::]"])
+        {
+            for registry in ["r.example", "127.0.0.1:5000", blocked] {
+                check(registry, &format!("http://{blocked}/"), false);
             }
         }
     }
 
     #[tokio::test]
     async fn a_tenants_filter_applies_to_addresses_and_names() {
-        let tenant = |to: SocketAddr| if to.port() == 443 { Ok(()) } else { Err(Blocked::IngressPolicy) };
-        let reach = crate::destination::on_behalf_of(Some(Arc::new(tenant)), async { reach("r.example") }).await;
-        for (scheme, expect) in [("https", true), ("http", false)] {
-            let allows = |host: &str| reach.block_reason(&format!("{scheme}://{host}").parse().unwrap()).is_none();
-            assert_eq!([allows("192.0.2.1"), allows("a.example")], [expect, true]);
-            assert_eq!(reach.filter_addresses("a.example", vec![([192, 0, 2, 1], 0).into()]).is_ok(), expect);
+        let tenant = |target: SocketAddr| if target.port() == 443 { Ok(()) } else { Err(Blocked::IngressPolicy) };
+        let policy = crate::destination::on_behalf_of(Some(Arc::new(tenant)), async { policy("r.example") }).await;
+        for (scheme, expected) in [("https", true), ("http", false)] {
+            let allows = |host: &str| policy.block_reason(&format!("{scheme}://{host}").parse().unwrap()).is_none();
+            assert_eq!([allows("192.0.2.1"), allows("a.example")], [expected, true]);
+            assert_eq!(policy.filter_addresses("a.example", vec![([192, 0, 2, 1], 0).into()]).is_ok(), expected);
         }
     }
 
     #[test]
     fn checks_names_by_resolved_address() {
-        let check = |reach: &AddressPolicy, name: &str, found: &[&str], expect: usize| {
+        let check = |policy: &AddressPolicy, name: &str, found: &[&str], expected: usize| {
             let found = found.iter().map(|text| SocketAddr::new(text.parse().unwrap(), 0)).collect();
-            assert_eq!(reach.filter_addresses(name, found).map_or(0, |left| left.len()), expect, "{name}");
+            assert_eq!(policy.filter_addresses(name, found).map_or(0, |allowed| allowed.len()), expected, "{name}");
         };
-        let (far, near) = (reach("r.example"), reach("r.example"));
-        check(&far, "r.example", &["192.0.2.1", "127.0.0.1"], 1);
+
+        let remote = policy("r.example");
+        let local = policy("r.example");
+        check(&remote, "r.example", &["192.0.2.1", "127.0.0.1"], 1);
+
         // Its DNS record has changed (rebinding).
-        check(&far, "r.example", &["127.0.0.1"], 0);
-        check(&far, "metadata.example", &["169.254.169.254"], 0);
-        check(&near, "r.example", &["127.0.0.1", "::1"], 2);
-        check(&near, "tokens.example", &["127.0.0.1", "169.254.169.254"], 1);
+        check(&remote, "r.example", &["127.0.0.1"], 0);
+        check(&remote, "metadata.example", &["169.254.169.254"], 0);
+        check(&local, "r.example", &["127.0.0.1", "::1"], 2);
+        check(&local, "tokens.example", &["127.0.0.1", "169.254.169.254"], 1);
     }
 }

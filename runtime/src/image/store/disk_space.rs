@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_part_of_the_disk_stays_free() {
-        let check = |total: u64, expect: u64| assert_eq!(reserve_for(total), expect, "{total}");
+        let check = |total: u64, expected: u64| assert_eq!(reserve_for(total), expected, "{total}");
         check(10 << 30, 1 << 30);
         check(1 << 40, 2 << 30);
         check(0, 0);

@@ -230,16 +230,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn manifests() {
+    fn parses_manifests_and_indexes() {
         let digest = |byte: &str| format!("sha256:{}", byte.repeat(64));
-        let check = |text: &str, expect: Option<(&str, usize, usize, bool, &str)>| {
-            let got =
+        let check = |text: &str, expected: Option<(&str, usize, usize, bool, &str)>| {
+            let actual =
                 ManifestContent::read(text.replace("@a", &digest("a")).replace("@b", &digest("b")).as_bytes()).ok();
-            let got = got.as_ref().map(|c| {
-                (c.media_type.as_str(), c.blobs.len(), c.manifests.len(), c.subject.is_some(), c.artifact_type.as_str())
+            let actual = actual.as_ref().map(|content| {
+                (
+                    content.media_type.as_str(),
+                    content.blobs.len(),
+                    content.manifests.len(),
+                    content.subject.is_some(),
+                    content.artifact_type.as_str(),
+                )
             });
-            assert_eq!(got, expect, "{text}");
+            assert_eq!(actual, expected, "{text}");
         };
+
         check(
             r#"{"schemaVersion":2,"config":{"mediaType":"c","digest":"@a"},"layers":[{"digest":"@b"}]}"#,
             Some((MANIFEST_TYPE, 2, 0, false, "c")),
@@ -250,6 +257,7 @@ mod tests {
         );
         check(r#"{"manifests":[{"digest":"@a"},{"digest":"@b"}]}"#, Some((INDEX_TYPE, 0, 2, false, "")));
         check(r#"{"manifests":[]}"#, Some((INDEX_TYPE, 0, 0, false, "")));
+
         let foreign = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip";
         check(
             &format!(r#"{{"config":{{"digest":"@a"}},"layers":[{{"mediaType":"{foreign}","digest":"@b"}}]}}"#),
@@ -257,6 +265,7 @@ mod tests {
         );
         check(r#"{"config":{"digest":"sha256:../../etc/passwd"}}"#, None);
         check(r#"{"schemaVersion":1,"fsLayers":[]}"#, None);
+
         // Small in bytes, but large in memory.
         check(&format!(r#"{{"manifests":[],"more":[{}0]}}"#, "{},".repeat(70_000)), None);
         check("[]", None);

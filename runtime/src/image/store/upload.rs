@@ -85,30 +85,35 @@ mod tests {
         let temp = skiff_test_support::temp_dir("upload");
         let dir = temp.path().join("dir");
         let store = ImageStore::open(&dir, &[]).unwrap();
-        let left = || {
+        let temp_file_count = || {
             fs::read_dir(dir.join("tmp"))
                 .unwrap()
                 .flatten()
-                .map(|own| fs::read_dir(own.path()).unwrap().count())
+                .map(|process_dir| fs::read_dir(process_dir.path()).unwrap().count())
                 .sum::<usize>()
         };
+
         let digest = Digest::of(b"abcdef");
         let begin = || {
             let mut upload = store.upload().unwrap();
             upload.write(b"abc").unwrap();
             upload
         };
+
         let mut upload = begin();
-        assert_eq!((upload.bytes(), left()), (3, 1));
+        assert_eq!((upload.bytes(), temp_file_count()), (3, 1));
+
         upload.write(b"def").unwrap();
         upload.commit(&digest).unwrap();
         let mut text = String::new();
         store.open_blob(&digest).unwrap().read_to_string(&mut text).unwrap();
         assert_eq!(text, "abcdef");
+
         let other = Digest::of(b"abc!");
         assert!(matches!(begin().commit(&other), Err(Error::Digest { .. })) && store.blob_bytes(&other).is_none());
+
         drop(begin());
-        assert_eq!(left(), 0, "unfinished uploads are removed");
+        assert_eq!(temp_file_count(), 0, "unfinished uploads are removed");
         drop(store);
     }
 }

@@ -210,11 +210,12 @@ mod tests {
     #[test]
     fn fields_have_the_types_of_their_schemas() {
         let of = |schema: Value| json!({"type": "object", "properties": {"a-b": schema}});
-        let check = |schema: Value, expect: Option<&str>| {
+        let check = |schema: Value, expected: Option<&str>| {
             let declared = Declared::read(&of(schema.clone()), false).expect("an object");
             let found = Fields::field(&declared, "a__dash__b").map(|kind| kind.to_string());
-            assert_eq!(found.as_deref(), expect, "{schema}");
+            assert_eq!(found.as_deref(), expected, "{schema}");
         };
+
         check(json!({"type": "string"}), Some("string"));
         check(json!({"type": "string", "format": "date-time"}), Some("timestamp"));
         check(json!({"type": "string", "format": "date"}), Some("timestamp"));
@@ -229,9 +230,11 @@ mod tests {
         check(json!({"type": "object", "additionalProperties": {"type": "integer"}}), Some("map(string, int)"));
         check(json!({"type": "object"}), Some("object"));
         check(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}), Some("object"));
+
         // Untyped fields are invisible, and so are containers of untyped values.
         check(json!({"x-kubernetes-preserve-unknown-fields": true}), None);
         check(json!({"type": "array", "items": {"x-kubernetes-preserve-unknown-fields": true}}), None);
+
         let unknown = json!({"x-kubernetes-preserve-unknown-fields": true});
         check(json!({"type": "object", "additionalProperties": unknown}), None);
     }
@@ -246,6 +249,7 @@ mod tests {
             let Shape::Object(fields) = &found.shape else { panic!("{found:?}") };
             fields.keys().cloned().collect()
         };
+
         assert_eq!(fields(true, &[]), ["apiVersion", "kind", "metadata", "spec"]);
         assert_eq!(fields(true, &["metadata"]), ["generateName", "name"]);
         assert_eq!(fields(false, &["metadata"]), Vec::<String>::new());

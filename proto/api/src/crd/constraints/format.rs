@@ -233,10 +233,10 @@ fn is_uuid(text: &str, version: u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Each case has a format, valid values (before the bar) and invalid values.
+    /// Each case has a format, valid values and invalid values.
     #[test]
-    fn formats() {
-        for (name, good, bad) in [
+    fn each_format_accepts_only_valid_values() {
+        for (name, valid, invalid) in [
             (
                 "date-time",
                 vec!["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.6+01:00"],
@@ -263,9 +263,10 @@ mod tests {
         ] {
             let format = Format::named(name).unwrap();
             assert_eq!(format.name(), name);
-            good.iter().for_each(|text| assert!(format.is_valid(text), "{name}: {text:?}"));
-            bad.iter().for_each(|text| assert!(!format.is_valid(text), "{name}: {text:?}"));
+            valid.iter().for_each(|text| assert!(format.is_valid(text), "{name}: {text:?}"));
+            invalid.iter().for_each(|text| assert!(!format.is_valid(text), "{name}: {text:?}"));
         }
+
         assert_eq!(Format::named("password"), None);
     }
 }

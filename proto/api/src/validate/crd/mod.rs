@@ -408,20 +408,26 @@ mod tests {
             let text = json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": rule}]});
             json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"x": text}}}})
         };
-        let of = |rules: &[&str]| json!({"spec": {"versions": rules.iter().map(version).collect::<Value>()}});
-        let check = |new: &[&str], old: &[&str], expect: &[&str]| {
+        let crd_with_rules =
+            |rules: &[&str]| json!({"spec": {"versions": rules.iter().map(version).collect::<Value>()}});
+
+        let check = |new: &[&str], old: &[&str], expected: &[&str]| {
             let mut errors = Vec::new();
-            rules(&mut errors, &of(new), (!old.is_empty()).then(|| of(old)).as_ref());
-            let told: Vec<&str> = errors.iter().filter_map(|error| error.field.split(".properties").next()).collect();
-            assert_eq!(told, expect, "{new:?} {old:?}");
+            rules(&mut errors, &crd_with_rules(new), (!old.is_empty()).then(|| crd_with_rules(old)).as_ref());
+            let paths: Vec<&str> = errors.iter().filter_map(|error| error.field.split(".properties").next()).collect();
+            assert_eq!(paths, expected, "{new:?} {old:?}");
         };
-        let (right, wrong, worse) = ("self != ''", "self > 1", "self.x");
-        check(&[right], &[], &[]);
-        check(&[wrong], &[], &["spec.validation.openAPIV3Schema"]);
-        check(&[wrong, wrong], &[], &["spec.validation.openAPIV3Schema"]);
-        check(&[right, wrong], &[], &["spec.versions[1].schema.openAPIV3Schema"]);
-        check(&[right, wrong], &[wrong], &[]);
-        check(&[wrong], &[right], &["spec.validation.openAPIV3Schema"]);
-        check(&[wrong, worse], &[wrong], &["spec.versions[1].schema.openAPIV3Schema"]);
+
+        let valid = "self != ''";
+        let invalid = "self > 1";
+        let other_invalid = "self.x";
+
+        check(&[valid], &[], &[]);
+        check(&[invalid], &[], &["spec.validation.openAPIV3Schema"]);
+        check(&[invalid, invalid], &[], &["spec.validation.openAPIV3Schema"]);
+        check(&[valid, invalid], &[], &["spec.versions[1].schema.openAPIV3Schema"]);
+        check(&[valid, invalid], &[invalid], &[]);
+        check(&[invalid], &[valid], &["spec.validation.openAPIV3Schema"]);
+        check(&[invalid, other_invalid], &[invalid], &["spec.versions[1].schema.openAPIV3Schema"]);
     }
 }

@@ -279,17 +279,18 @@ mod tests {
     /// Each case has a schema for field `x` and the expected errors: a path suffix and a message fragment.
     #[test]
     fn reports_non_structural_schemas_with_paths() {
-        let check = |x: Value, expect: &[(&str, &str)]| {
-            let schema = json!({"type": "object", "properties": {"x": x}});
+        let check = |field_schema: Value, expected: &[(&str, &str)]| {
+            let schema = json!({"type": "object", "properties": {"x": field_schema}});
             let mut errors = Vec::new();
             super::check(&mut errors, &schema, &Path::new("s"));
-            let told: Vec<_> =
+            let found: Vec<_> =
                 errors.iter().map(|e| (e.field.trim_start_matches("s.properties[x]").to_string(), e.body())).collect();
-            assert_eq!(told.len(), expect.len(), "{x}: {told:?}");
-            for ((field, body), (place, words)) in told.iter().zip(expect) {
-                assert!(field == place && body.contains(words), "{x}: {field} {body}");
+            assert_eq!(found.len(), expected.len(), "{field_schema}: {found:?}");
+            for ((field, body), (suffix, fragment)) in found.iter().zip(expected) {
+                assert!(field == suffix && body.contains(fragment), "{field_schema}: {field} {body}");
             }
         };
+
         check(json!({"type": "string"}), &[]);
         check(json!({}), &[(".type", "must not be empty for specified object fields")]);
         check(json!({"x-kubernetes-preserve-unknown-fields": true}), &[]);
@@ -301,6 +302,7 @@ mod tests {
             json!({"type": "array", "uniqueItems": true, "items": {"type": "string"}}),
             &[(".uniqueItems", "quadratic")],
         );
+
         let keyed = |keys: Value| {
             json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys,
             "items": {"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}}}})
@@ -308,31 +310,40 @@ mod tests {
         check(keyed(json!(["k"])), &[]);
         check(keyed(json!([])), &[(".x-kubernetes-list-map-keys", "must not be empty")]);
         check(keyed(json!(["z"])), &[(".x-kubernetes-list-map-keys", "names of item properties")]);
-        let listed =
+
+        let list_schema =
             |kind: &str, items: Value| json!({"type": "array", "x-kubernetes-list-type": kind, "items": items});
-        check(listed("set", json!({"type": "string"})), &[]);
-        check(listed("set", json!({"type": "string", "nullable": true})), &[(".items.nullable", "cannot be nullable")]);
-        check(listed("set", json!({"type": "object", "x-kubernetes-map-type": "atomic"})), &[]);
-        check(listed("set", json!({"type": "object"})), &[(".items.x-kubernetes-map-type", "must be atomic")]);
-        check(listed("set", json!({"type": "array", "items": {"type": "string"}})), &[]);
-        let inner = listed("set", json!({"type": "string"}));
-        check(listed("set", inner), &[(".items.x-kubernetes-list-type", "must be atomic")]);
+        check(list_schema("set", json!({"type": "string"})), &[]);
+        check(
+            list_schema("set", json!({"type": "string", "nullable": true})),
+            &[(".items.nullable", "cannot be nullable")],
+        );
+        check(list_schema("set", json!({"type": "object", "x-kubernetes-map-type": "atomic"})), &[]);
+        check(list_schema("set", json!({"type": "object"})), &[(".items.x-kubernetes-map-type", "must be atomic")]);
+        check(list_schema("set", json!({"type": "array", "items": {"type": "string"}})), &[]);
+
+        let inner = list_schema("set", json!({"type": "string"}));
+        check(list_schema("set", inner), &[(".items.x-kubernetes-list-type", "must be atomic")]);
+
         let by_key = |key: Value| {
-            let mut by_key = listed("map", json!({"type": "object", "properties": {"k": key}}));
+            let mut by_key = list_schema("map", json!({"type": "object", "properties": {"k": key}}));
             by_key["x-kubernetes-list-map-keys"] = json!(["k"]);
             by_key
         };
+
         check(by_key(json!({"type": "string", "default": ""})), &[]);
         check(by_key(json!({"type": "string"})), &[(".items.properties[k].default", "must have a default or be")]);
         check(
             by_key(json!({"type": "string", "default": "", "nullable": true})),
             &[(".items.properties[k].nullable", "cannot be nullable")],
         );
-        let object = |rest: Value| {
+
+        let object = |overrides: Value| {
             let mut object = json!({"type": "object", "properties": {"a": {"type": "string"}}});
-            object.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
+            object.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
             object
         };
+
         check(
             object(json!({"additionalProperties": {"type": "string"}})),
             &[(".additionalProperties", "mutual exclusive")],
@@ -345,6 +356,7 @@ mod tests {
         check(object(json!({"allOf": [{"properties": {"b": {"maxLength": 1}}}]})), &[]);
         check(object(json!({"default": {"b": 5}})), &[(".default", "must not have unknown fields")]);
         check(object(json!({"default": {"a": 5}})), &[(".default.a", "must be of type string")]);
+
         let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,
             "properties": {"metadata": {"type": "object", "properties": {"labels": {"type": "object"}}}}});
         check(embedded, &[]);

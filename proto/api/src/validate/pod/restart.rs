@@ -69,11 +69,12 @@ mod tests {
 
     #[test]
     fn validates_restart_rules() {
-        let check = |rules: &[Value], expect: &[&str]| {
+        let check = |rules: &[Value], expected: &[&str]| {
             let mut errors = Errors::new();
             policy(&mut errors, &json!({"restartPolicy": "Never", "restartPolicyRules": rules}), &Path::new("c"));
-            assert_eq!(errors.iter().map(|error| error.field.as_str()).collect::<Vec<_>>(), expect);
+            assert_eq!(errors.iter().map(|error| error.field.as_str()).collect::<Vec<_>>(), expected);
         };
+
         check(&[rule("Restart", "In"), rule(RESTART_ALL, "NotIn")], &[]);
         check(&[rule("Stop", "In")], &["c.restartPolicyRules[0].action"]);
         check(&[rule("Restart", "")], &["c.restartPolicyRules[0].exitCodes.operator"]);
@@ -83,10 +84,11 @@ mod tests {
 
     #[test]
     fn rules_determine_allowed_restarts() {
-        let check = |rule: Value, name: &str, code: i64, expect: bool| {
+        let check = |rule: Value, name: &str, code: i64, expected: bool| {
             let pod = json!({"spec": {"containers": [{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]}});
-            assert_eq!(may_restart_by_rule(&pod, name, code), expect, "{pod} {name} {code}");
+            assert_eq!(may_restart_by_rule(&pod, name, code), expected, "{pod} {name} {code}");
         };
+
         check(rule("Restart", "In"), "a", 7, true);
         check(rule("Restart", "In"), "a", 1, false);
         check(rule("Restart", "NotIn"), "a", 1, true);

@@ -84,24 +84,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configurations() {
-        let good = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n\
+    fn validates_provider_configurations() {
+        let valid = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n\
             - {name: cloud, matchImages: ['*.example'], defaultCacheDuration: 12h, args: [get],\n    \
             apiVersion: credentialprovider.kubelet.k8s.io/v1, env: [{name: A, value: b}]}";
-        let check = |from: &str, to: &str, expect: &str| {
-            let got = read(&good.replace(from, to)).err().unwrap_or("taken".into());
-            assert!(got.contains(expect), "{to}: {got}");
-        };
-        check("12h", "0s", "taken");
-        check("[get]", "null", "taken");
-        check("12h", "-1h", "defaultCacheDuration must");
-        check("cloud", "../cloud", "name must");
-        check("'*.example'", "", "matchImages must");
-        check("*.example", "example/*", "matchImages must");
-        check("*.example", "example:*", "matchImages must");
-        check("v1,", "v2,", "apiVersion must");
-        check("ProviderConfig", "", "must be a CredentialProviderConfig");
-        check("args: [get]", "tokenAttributes: {cacheType: Token}", "not supported");
-        check("args", "arguments", "unknown field");
+
+        for (from, to, expected) in [
+            ("12h", "0s", "taken"),
+            ("[get]", "null", "taken"),
+            ("12h", "-1h", "defaultCacheDuration must"),
+            ("cloud", "../cloud", "name must"),
+            ("'*.example'", "", "matchImages must"),
+            ("*.example", "example/*", "matchImages must"),
+            ("*.example", "example:*", "matchImages must"),
+            ("v1,", "v2,", "apiVersion must"),
+            ("ProviderConfig", "", "must be a CredentialProviderConfig"),
+            ("args: [get]", "tokenAttributes: {cacheType: Token}", "not supported"),
+            ("args", "arguments", "unknown field"),
+        ] {
+            let outcome = read(&valid.replace(from, to)).err().unwrap_or("taken".into());
+            assert!(outcome.contains(expected), "{to}: {outcome}");
+        }
     }
 }

@@ -108,9 +108,10 @@ mod tests {
     #[test]
     fn response_expires_after_cache_duration() {
         let now = Instant::now();
-        let check = |from, to, expect| {
-            assert_eq!(read(from, to, now).map(|it| (it.expires_at - now).as_secs()), expect, "{to}")
+        let check = |from, to, expected| {
+            assert_eq!(read(from, to, now).map(|response| (response.expires_at - now).as_secs()), expected, "{to}")
         };
+
         check("null", "null", Some(7));
         check("null", r#""1h0m0s""#, Some(3600));
         check("null", r#""0s""#, Some(0));
@@ -121,20 +122,22 @@ mod tests {
 
     #[test]
     fn response_applies_within_cache_scope() {
-        let check = |scope: &str, image: &str, expect: Option<&str>| {
+        for (scope, image, expected) in [
+            ("Image", "one.example/web:2", Some("path host any")),
+            ("Image", "one.example/db", None),
+            ("Registry", "one.example/db", Some("host any")),
+            ("Registry", "two.example/web", None),
+            ("Global", "two.example/web", Some("any")),
+            ("Global", "one.test/web", Some("")),
+        ] {
             let response = read("Image", scope, Instant::now()).unwrap();
-            let passwords: Vec<_> = response.credentials(&name(image)).into_iter().map(|one| one.password).collect();
+            let passwords: Vec<_> =
+                response.credentials(&name(image)).into_iter().map(|credentials| credentials.password).collect();
             assert_eq!(
                 response.applies_to(&name(image)).then(|| passwords.join(" ")).as_deref(),
-                expect,
+                expected,
                 "{scope} {image}"
             );
-        };
-        check("Image", "one.example/web:2", Some("path host any"));
-        check("Image", "one.example/db", None);
-        check("Registry", "one.example/db", Some("host any"));
-        check("Registry", "two.example/web", None);
-        check("Global", "two.example/web", Some("any"));
-        check("Global", "one.test/web", Some(""));
+        }
     }
 }

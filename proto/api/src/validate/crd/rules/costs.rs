@@ -57,10 +57,11 @@ mod tests {
 
     #[test]
     fn reports_factor_over_budget() {
-        let check = |cost: u64, expect: Option<&str>| {
+        let check = |cost: u64, expected: Option<&str>| {
             let errors = exceeds("it", cost, 10);
-            assert_eq!(errors.as_ref().map(|errors| errors.split(" (").next().unwrap_or_default()), expect, "{cost}");
+            assert_eq!(errors.as_ref().map(|errors| errors.split(" (").next().unwrap_or_default()), expected, "{cost}");
         };
+
         check(10, None);
         check(12, Some("it exceeds budget by factor of 1.200000x"));
         check(25, Some("it exceeds budget by factor of 2.5x"));

@@ -126,23 +126,27 @@ mod tests {
         let inner = json!({"type": "object", "properties": {"b c": {"type": "string"}, "it's": {"type": "string"}}});
         let schema = json!({"type": "object", "properties": {"a": inner, "list": {"type": "array", "items": inner},
             "map": {"type": "object", "additionalProperties": inner}}});
-        let check = |path: &str, expect: bool| assert_eq!(resolves(path, &schema), expect, "{path}");
-        check(".a", true);
-        check(".a['b c']", true);
-        check("['a']['b c']", true);
-        check(".a['it\\'s']", true);
-        check(".map.any['b c']", true);
-        check(".map['any']['b c']", true);
-        check(".b", false);
-        check("a", false);
-        check(".", false);
-        check(".a.", false);
-        check("..a", false);
-        check(".a[b c]", false);
-        check(".a['b c'", false);
-        check(".a['\\x']", false);
-        check(".list[0]", false);
-        check(".list['b c']", false);
-        check(".map.any.none", false);
+
+        for (path, expected) in [
+            (".a", true),
+            (".a['b c']", true),
+            ("['a']['b c']", true),
+            (".a['it\\'s']", true),
+            (".map.any['b c']", true),
+            (".map['any']['b c']", true),
+            (".b", false),
+            ("a", false),
+            (".", false),
+            (".a.", false),
+            ("..a", false),
+            (".a[b c]", false),
+            (".a['b c'", false),
+            (".a['\\x']", false),
+            (".list[0]", false),
+            (".list['b c']", false),
+            (".map.any.none", false),
+        ] {
+            assert_eq!(resolves(path, &schema), expected, "{path}");
+        }
     }
 }
