@@ -190,7 +190,7 @@ impl Resolver {
     }
 }
 
-fn message(question: &Question) -> Message {
+pub(crate) fn message(question: &Question) -> Message {
     let mut message = Message::query();
     let mut edns = Edns::new();
     message.metadata.id = rand::random();

@@ -17,8 +17,9 @@ use tokio::time::timeout;
 use crate::answer::{self, Reply};
 use crate::cache::Question;
 use crate::datagrams::{self, RecvBatch};
-use crate::resolver::{Resolver, Upstream};
+use crate::resolver::{self, Resolver, Upstream};
 use crate::response_cache::ResponseCache;
+use crate::service::DNS_PORT;
 use crate::upstream;
 use crate::zone::Zone;
 use skiff_daemon::limiter::Limiter;
@@ -181,15 +182,21 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
 
         let zone = shared.zone();
         for (question, from) in questions {
-            if let Some(bytes) = response_cache.answer(&zone, question) {
+            // Responses that depend on the client bypass the cache.
+            let own_zone = zone.seen_by(from.ip());
+            if own_zone.is_none()
+                && let Some(bytes) = response_cache.answer(&zone, question)
+            {
                 answers.push((bytes.to_vec(), from));
                 continue;
             }
-            match shared.decide(&zone, question) {
+            match shared.decide(own_zone.as_ref().unwrap_or(&*zone), question) {
                 Reply::Ignore => {}
                 Reply::Answer(message) => {
                     if let Some(bytes) = answer::datagram(&message, question) {
-                        response_cache.insert(question, &message, &bytes);
+                        if own_zone.is_none() {
+                            response_cache.insert(question, &message, &bytes);
+                        }
                         answers.push((bytes, from));
                     }
                 }
@@ -239,7 +246,7 @@ async fn serve_tcp(listener: Arc<TcpListener>, shared: Arc<Shared>) -> TaskResul
 
 async fn serve_connection(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
     while let Ok(Ok(question)) = timeout(IDLE_TIMEOUT, upstream::read_framed(&mut stream)).await {
-        let bytes = match shared.decide(&shared.zone(), &question) {
+        let bytes = match shared.decide(&shared.zone_for(from), &question) {
             Reply::Ignore => return,
             Reply::Answer(message) => answer::encode(&message, None),
             reply => shared.finish(reply, &question, from, Transport::Tcp).await,
@@ -260,6 +267,11 @@ impl Shared {
         self.zone.borrow().clone()
     }
 
+    fn zone_for(&self, client: IpAddr) -> Arc<Zone> {
+        let zone = self.zone();
+        zone.seen_by(client).map_or(zone, Arc::new)
+    }
+
     fn decide(&self, zone: &Zone, question: &[u8]) -> Reply {
         answer::answer(zone, question, self.rotation.fetch_add(1, Ordering::Relaxed))
     }
@@ -273,9 +285,8 @@ impl Shared {
         let (mut reply, upstream_question) = match (reply, request.queries.first()?) {
             (Reply::Forward, query) => {
                 let mut reply = answer::reply_to(&request);
-                // This depends on the client, so it must bypass the response cache.
-                let zone = self.zone();
-                if let Some(records) = zone.find_in_project(from, query.name(), query.query_type()) {
+                let zone = self.zone_for(from);
+                if let Some(records) = zone.find_in_project(query.name(), query.query_type()) {
                     answer::add(&zone, &mut reply, query.name(), records, self.rotation.load(Ordering::Relaxed));
                     return answer::encode(&reply, max_bytes);
                 }
@@ -303,6 +314,16 @@ impl Shared {
     }
 
     async fn find(&self, question: Question, from: IpAddr) -> Option<Message> {
+        // A project's resolver is not trusted with the cache, which all pods share.
+        let project_resolvers = self.zone_for(from).project_resolvers();
+        for ip in project_resolvers {
+            let _permits = (self.forward_limiter.try_acquire(from)?, self.forwards.try_acquire().ok()?);
+            match upstream::query((ip, DNS_PORT).into(), &resolver::message(&question)).await {
+                Ok(response) => return Some(response),
+                Err(error) => tracing::debug!(%ip, %error, "a project's resolver does not respond"),
+            }
+        }
+
         let resolver = self.resolver.borrow().clone();
         if let Some(cached) = resolver.cached(&question) {
             return Some(cached);

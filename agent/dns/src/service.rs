@@ -11,7 +11,7 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-const DNS_PORT: i32 = 53;
+pub const DNS_PORT: u16 = 53;
 /// Records of one type in a response. No more fit into the 65,535 bytes of a DNS message.
 pub const RECORDS_MAX: usize = 4096;
 
@@ -48,6 +48,8 @@ pub struct ServiceNames {
     cluster_ips: BTreeSet<IpAddr>,
     ports: Vec<Port>,
     slices: Vec<Slice>,
+    /// Whether it has an EndpointSlice, even an empty one.
+    has_slice: bool,
 }
 
 impl ServiceNames {
@@ -80,6 +82,7 @@ impl ServiceNames {
             Slice { ports: ports.collect(), endpoints: endpoints.collect(), withdrawn: withdrawn.collect() }
         };
 
+        names.has_slice = !slices.is_empty();
         let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(convert_slice);
         names.slices = slices.filter(|slice| !slice.endpoints.is_empty()).collect();
         names
@@ -88,7 +91,7 @@ impl ServiceNames {
     /// Cluster DNS itself, which has no Service.
     pub fn for_cluster_dns(service_name: &str, ip: IpAddr) -> ServiceNames {
         let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
-            .map(|(name, protocol)| Port::new(Some(name), Some(protocol), DNS_PORT));
+            .map(|(name, protocol)| Port::new(Some(name), Some(protocol), DNS_PORT.into()));
         let ports = ports.into_iter().flatten().collect();
         ServiceNames {
             service_name: service_name.to_ascii_lowercase(),
@@ -150,6 +153,11 @@ impl ServiceNames {
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let endpoints = self.slices.iter().flat_map(|slice| &slice.endpoints).map(|(ip, _)| *ip);
         self.cluster_ips.iter().copied().chain(endpoints)
+    }
+
+    /// The cluster IPs, once the endpoints behind them are known.
+    pub fn routed_ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.cluster_ips.iter().copied().filter(|_| self.has_slice)
     }
 
     /// The reverse name of an address, and whether it is only the dashed address of a pod behind a cluster IP.

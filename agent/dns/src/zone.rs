@@ -38,6 +38,8 @@ pub struct Zone {
     /// Reverse index from address to Service.
     by_address: OrdSet<(IpAddr, Arc<Key>)>,
     networks: Networks,
+    /// The pod of a Compose project that this snapshot is for, and one of its Services.
+    client: Option<(IpAddr, Arc<Key>)>,
     /// Cluster DNS itself, and its address.
     dns: Option<(IpAddr, Arc<ServiceNames>)>,
     /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not
@@ -79,6 +81,7 @@ impl Zone {
             services: OrdMap::new(),
             by_address: OrdSet::new(),
             networks: Networks::default(),
+            client: None,
             dns,
             is_loading: false,
             domain,
@@ -87,9 +90,7 @@ impl Zone {
 
     /// Updates a Service from its object and all its slices; `None` removes it. Invalid DNS names are skipped.
     pub fn set(&mut self, namespace: &str, name: &str, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) {
-        let networks =
-            service.and_then(|service| service.metadata.annotations.as_ref()?.get(skiff_types::compose::NETWORKS));
-        self.networks.set(namespace, name, networks.map(String::as_str));
+        self.networks.set(namespace, name, service);
 
         let key = Arc::new((namespace.to_owned(), name.to_owned()));
         let service_name = format!("{name}.{namespace}.svc.{}", self.domain);
@@ -219,23 +220,76 @@ impl Zone {
         };
 
         let (subdomain, service) = rest.rsplit_once('.').unwrap_or(("", rest));
-        let shared_service = || {
-            let name = subdomain.is_empty().then(|| service.replace('_', "-"))?;
-            self.networks.owners(namespace, &name).find_map(|owner| self.service(owner, &name))
+        let exact = if subdomain.is_empty() {
+            self.service_records(&(namespace.to_owned(), service.replace('_', "-")), kind)
+        } else {
+            self.service(namespace, service).and_then(|names| names.get(subdomain, kind))
         };
-        self.service(namespace, service).or_else(shared_service)?.get(subdomain, kind)
+
+        exact.or_else(|| {
+            self.networks.candidates(namespace, rest).iter().find_map(|key| self.service_records(key, kind))
+        })
     }
 
-    /// Looks up a single label for a pod of a Compose project. Docker's resolver does so without a search list.
-    pub fn find_in_project(&self, client: IpAddr, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
-        if name.num_labels() != 1 {
+    /// The records of a Service's own name. That of a Compose service has its stable addresses, except for its own
+    /// pods, which bind to the result or find their peers in it.
+    fn service_records(&self, key: &Key, kind: RecordType) -> Option<Vec<RData>> {
+        let names = self.service(&key.0, &key.1)?;
+        let records = names.get("", kind)?;
+        let Some(member) = self.networks.get(key) else { return Some(records) };
+
+        let stable = self.stable_addresses(&key.0, &member.addresses);
+        let own_ip = self.client.as_ref().map(|(ip, _)| *ip).filter(|ip| names.addresses().any(|other| other == *ip));
+        let addresses = match own_ip {
+            _ if stable.is_empty() => return Some(records),
+            // The pod that it replaces is no peer.
+            Some(ip) if member.addresses.len() == 1 => vec![ip],
+            Some(_) => return Some(records),
+            None => stable,
+        };
+
+        let is_requested = |record: &RData| kind == RecordType::ANY || record.record_type() == kind;
+        Some(addresses.into_iter().map(RData::from).filter(is_requested).collect())
+    }
+
+    /// The cluster IPs of those of these Services that the endpoints controller has seen.
+    fn stable_addresses(&self, namespace: &str, services: &[String]) -> Vec<IpAddr> {
+        let services = services.iter().filter_map(|name| self.service(namespace, name));
+        services.flat_map(|names| names.routed_ips()).collect()
+    }
+
+    /// The zone for a client that is a pod of a Compose project. `None` for any other client.
+    pub fn seen_by(&self, client: IpAddr) -> Option<Zone> {
+        if self.networks.is_empty() {
             return None;
         }
 
-        let services = self.by_address.range((client, Arc::default())..).take_while(|(ip, _)| *ip == client);
-        let (namespace, _) = services.map(|(_, key)| &**key).find(|key| self.networks.contains(key))?;
-        let label = name.to_lowercase().to_ascii();
-        self.records(&format!("{}.{namespace}.svc.{}", label.trim_end_matches('.'), self.domain), kind)
+        let mut services = self.by_address.range((client, Arc::default())..).take_while(|(ip, _)| *ip == client);
+        let client = services.find(|(_, key)| self.networks.get(key).is_some())?;
+        Some(Zone { client: Some(client.clone()), ..self.clone() })
+    }
+
+    /// Looks up one of the project's names for the client of [`Zone::seen_by`]. Docker's resolver does so without a
+    /// search list.
+    pub fn find_in_project(&self, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
+        let namespace = &self.client.as_ref()?.1.0;
+        let name = name.to_lowercase().to_ascii();
+        let name = name.trim_end_matches('.');
+        if !name.is_empty() && !name.contains('.') {
+            return self.records(&format!("{name}.{namespace}.svc.{}", self.domain), kind);
+        }
+
+        // A mail server that is named after its domain still needs the domain's other records.
+        if !matches!(kind, RecordType::A | RecordType::AAAA) {
+            return None;
+        }
+        self.networks.candidates(namespace, name).iter().find_map(|key| self.service_records(key, kind))
+    }
+
+    /// The services that resolve external names for the client of [`Zone::seen_by`].
+    pub fn project_resolvers(&self) -> Vec<IpAddr> {
+        let Some((_, key)) = &self.client else { return Vec::new() };
+        self.networks.get(key).map(|member| self.stable_addresses(&key.0, &member.resolvers)).unwrap_or_default()
     }
 
     /// Strips the cluster domain from a name. `None` for other domains.
@@ -307,6 +361,7 @@ fn synthesize(relative: &str, kind: RecordType) -> Lookup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_json::json;
 
     /// Adds a Service and its slices from JSON.
     fn put(zone: &mut Zone, service: &str, slices: &[&str]) {
@@ -372,6 +427,60 @@ mod tests {
                 format!("{}{}", targets.concat(), records.as_deref().map_or("upstream".into(), list))
             }
             other => format!("{other:?}"),
+        }
+    }
+
+    /// The service `mail` with one address for each of `replicas`, and the pods 10.42.1.5 and 10.42.1.6.
+    fn compose_zone(replicas: u8, address_slices: &[&str]) -> Zone {
+        let mut zone = zone();
+        let addresses: Vec<_> = (1..=replicas).map(|number| format!("address-{number}")).collect();
+        for (name, number) in addresses.iter().zip(1..) {
+            let metadata = json!({"name": name, "namespace": "p"});
+            let service = json!({"metadata": metadata, "spec": {"clusterIP": format!("10.43.1.{number}")}});
+            put(&mut zone, &service.to_string(), address_slices);
+        }
+
+        let annotations = json!({"skiff.dev/networks": "", "skiff.dev/addresses": addresses.join(","),
+            "skiff.dev/full-name": "mail.example.org", "skiff.dev/resolvers": "address-1"});
+        let metadata = json!({"name": "mail", "namespace": "p", "annotations": annotations});
+        put(&mut zone, &json!({"metadata": metadata, "spec": {"clusterIP": "None"}}).to_string(), &[DATABASE_SLICE]);
+        zone
+    }
+
+    #[test]
+    fn a_compose_service_has_stable_addresses_except_for_its_own_pods() {
+        let pods = "10.42.1.5, 10.42.1.6";
+        for (replicas, address_slices, client, expected) in [
+            (1, &[DATABASE_SLICE][..], 9, "10.43.1.1"),
+            (2, &[DATABASE_SLICE][..], 9, "10.43.1.1, 10.43.1.2"),
+            (1, &[DATABASE_SLICE][..], 6, "10.42.1.6"),
+            (2, &[DATABASE_SLICE][..], 6, pods),
+            (0, &[DATABASE_SLICE][..], 9, pods),
+            (1, &[][..], 9, pods),
+        ] {
+            let zone = compose_zone(replicas, address_slices);
+            let zone = zone.seen_by(IpAddr::from([10, 42, 1, client])).unwrap_or(zone);
+            for name in ["mail.p.svc.cluster.local.", "mail.example.org.p.svc.cluster.local."] {
+                assert_eq!(found(&zone, name, RecordType::A), expected, "{name}: {replicas} for {client}");
+                assert_eq!(found(&zone, name, RecordType::AAAA), "NoData");
+            }
+        }
+    }
+
+    #[test]
+    fn a_project_gets_only_its_own_addresses_without_a_search_list() {
+        let zone = compose_zone(1, &[DATABASE_SLICE]).seen_by(IpAddr::from([10, 42, 1, 5])).unwrap();
+        assert_eq!(zone.project_resolvers(), [IpAddr::from([10, 43, 1, 1])]);
+
+        for (name, kind, is_found) in [
+            ("mail.", RecordType::A, true),
+            ("Mail.Example.org.", RecordType::A, true),
+            ("mail.example.org.", RecordType::MX, false),
+            ("example.org.", RecordType::A, false),
+            (".", RecordType::NS, false),
+        ] {
+            let records = zone.find_in_project(&Name::from_ascii(name).unwrap(), kind);
+            assert_eq!(records.is_some(), is_found, "{name} {kind}");
         }
     }
 

@@ -9,11 +9,11 @@ use skiff_netlink::octets;
 use skiff_routing::service_limits::ENDPOINTS_WITHOUT_MAP;
 
 use crate::config::Protocol;
-use crate::layout::{self, ENDPOINTS, HOST_PORTS, NODE_PORTS, REJECT_CHAIN, SERVICE_IPS};
+use crate::layout::{self, ALL_PORTS, ENDPOINTS, FIXED_IPS, HOST_PORTS, NODE_PORTS, REJECT_CHAIN, SERVICE_IPS};
 use crate::program::{Affinity, ChainRule, Element, Program};
 use crate::rules::Endpoint;
 
-const MAPS: [&str; 4] = [ENDPOINTS, SERVICE_IPS, NODE_PORTS, HOST_PORTS];
+const MAPS: [&str; 6] = [ENDPOINTS, SERVICE_IPS, ALL_PORTS, FIXED_IPS, NODE_PORTS, HOST_PORTS];
 
 type Entries = BTreeMap<Element, Data>;
 
@@ -116,9 +116,12 @@ fn number_endpoints(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Da
     (0u32..).map(|index| index.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
 
-fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
+fn write(batch: &mut Batch, chain: &str, protocol: Option<Protocol>, line: &ChainRule) {
     // It always matches, but `nft -f` rejects a rule that translates a port without it.
-    let is_protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
+    let match_protocol =
+        |protocol: Protocol| [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
+    let is_protocol: Vec<_> = protocol.into_iter().flat_map(match_protocol).collect();
+
     match line {
         ChainRule::Balance { endpoints, sticky } => {
             let active_affinity = sticky.iter().filter(|affinity| affinity.seconds > 0);
@@ -129,6 +132,13 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
             }
             for rule in &rules {
                 batch.add_rule(chain, &[&is_protocol[..], rule].concat());
+            }
+        }
+        ChainRule::Translate(endpoints) => {
+            for (endpoint, remaining) in endpoints.iter().zip((1..=endpoints.len() as u32).rev()) {
+                let mut rule = if remaining > 1 { one_in(remaining) } else { Vec::new() };
+                rule.extend([Expr::Put(REG_1, octets(endpoint.ip)), Expr::DestinationAddressNat { address: REG_1 }]);
+                batch.add_rule(chain, &rule);
             }
         }
         ChainRule::From(range, target) => {

@@ -1,4 +1,4 @@
-//! Redirects port 53 of the cluster DNS address to another port, for hosts where a resolver has bound port 53 on all
+//! Redirects port 53 of the cluster DNS address to another port, for hosts where another resolver needs port 53 on all
 //! addresses.
 //!
 //! The rules are in a separate table, because the DNS process maintains them even while no agent runs.
@@ -6,8 +6,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
+use skiff_netlink::conntrack::{self, Flow, FlowFilter};
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
 use skiff_netlink::octets;
+use skiff_netlink::socket::Socket;
 
 use crate::config::Protocol;
 
@@ -76,6 +78,19 @@ impl DnsRedirect {
             }
         }
 
-        Ok(self.nft.commit("redirect cluster DNS", batch)?)
+        self.nft.commit("redirect cluster DNS", batch)?;
+        if let Err(error) = delete_direct_flows(ip) {
+            tracing::warn!("clients that keep their socket may not reach cluster DNS: {error:#}");
+        }
+        Ok(())
     }
+}
+
+/// NAT is chosen once per flow, so a client that keeps its socket would stay with port 53.
+fn delete_direct_flows(ip: IpAddr) -> Result<()> {
+    let mut socket = Socket::netfilter()?;
+    let is_direct = |flow: &Flow| flow.reply.source == ip && flow.reply.source_port == DNS_PORT;
+
+    let flows = conntrack::find(&mut socket, Family::of(ip), FlowFilter::Udp, is_direct)?;
+    Ok(conntrack::delete(&mut socket, Family::of(ip), &flows)?)
 }

@@ -6,6 +6,7 @@
 //! nat prerouting, nat output  ->  services:  @own-addresses        return (cluster DNS is served here)
 //!                                            address.protocol.port  -> @service-ips   -> one-of/N -> @endpoints
 //!                                            (or the service port's chain)
+//!                                            address -> @all-ports, source.address -> @fixed-ips -> a chain
 //!                                            in the service range   -> refuse
 //!                                            protocol.port on an address of the node -> @node-ports, @host-ports
 //! nat postrouting  ->  postrouting:          hairpin                       source: the node
@@ -32,6 +33,10 @@ pub const TABLE: &str = "skiff";
 pub const SERVICE_IPS: &str = "service-ips";
 /// address . protocol . port . number from 0 : address . port
 pub const ENDPOINTS: &str = "endpoints";
+/// address : verdict
+pub const ALL_PORTS: &str = "all-ports";
+/// source address . address : verdict
+pub const FIXED_IPS: &str = "fixed-ips";
 /// The largest endpoint count with a [`one_of`] chain.
 pub const ONE_OF_MAX: usize = 32;
 /// protocol . port : verdict
@@ -90,6 +95,8 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAdd
     batch.add_table();
     let address = batch.family().address();
     batch.add_map(&verdicts(SERVICE_IPS, &[address, PROTOCOL, PORT]));
+    batch.add_map(&verdicts(ALL_PORTS, &[address]));
+    batch.add_map(&verdicts(FIXED_IPS, &[address, address]));
     batch.add_map(&verdicts(NODE_PORTS, &[PROTOCOL, PORT]));
     batch.add_map(&verdicts(HOST_PORTS, &[PROTOCOL, PORT]));
     batch.add_map(&set(OWN_PODS, &[address, address]));
@@ -210,6 +217,16 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
             Expr::Load(Load::Protocol, after_address),
             Expr::Load(Load::DestinationPort, after_address + 1),
             Expr::Verdicts(SERVICE_IPS.to_owned(), REG[0]),
+        ],
+    );
+
+    batch.add_rule(SERVICES, &[Expr::Load(Load::Destination, REG_1), Expr::Verdicts(ALL_PORTS.to_owned(), REG_1)]);
+    batch.add_rule(
+        SERVICES,
+        &[
+            Expr::Load(Load::Source, REG[0]),
+            Expr::Load(Load::Destination, after_address),
+            Expr::Verdicts(FIXED_IPS.to_owned(), REG[0]),
         ],
     );
 

@@ -2,6 +2,7 @@
 //!
 //! - [`Network`] is the entry point: it attaches pods, routes to other nodes and programs Services.
 //! - [`rules::ports`] derives the forwarding rules from a Service and its EndpointSlices. Pure.
+//! - [`all_ports`] does the same for the addresses of Compose services, which have no list of ports. Pure.
 //! - [`program`] compiles them to nftables chains and map elements, and [`change`] computes the minimal batch between
 //!   two programs. Pure.
 //! - [`policies`] enforces NetworkPolicies in a separate table.
@@ -35,6 +36,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod all_ports;
 mod announce;
 pub mod change;
 mod cleanup;

@@ -165,7 +165,7 @@ impl Network {
                 inner.sync_loopback()?;
             }
             // Rules from an earlier process stay until the Services are known.
-            if has_host_ports && inner.stacks.iter().all(FamilyStack::is_programmed) {
+            if (has_host_ports || inner.uses_fixed_ips(&uid)) && inner.stacks.iter().all(FamilyStack::is_programmed) {
                 inner.reprogram().map(drop)
             } else {
                 Ok(())
@@ -496,6 +496,10 @@ impl Inner {
 
     fn admit(&mut self, uid: &str, device: u32, ips: &[IpAddr]) -> Result<()> {
         self.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(uid, ips, &self.desired))?;
+        if self.uses_fixed_ips(uid) {
+            self.has_lost_endpoints |= self.reprogram()?;
+        }
+
         // The device is down if its policies could not be enforced earlier.
         let brought_up = pods::bring_up(&mut self.rt, device, ips);
         match brought_up.and_then(|()| ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip))) {
@@ -503,6 +507,11 @@ impl Inner {
             Err(error) if error.is_not_found() => Ok(()),
             result => result.with_context(|| format!("add route to pod {uid}")),
         }
+    }
+
+    /// Whether the Service rules depend on the pod's address.
+    fn uses_fixed_ips(&self, uid: &str) -> bool {
+        self.desired.services.all_ports.fixed_for(uid).next().is_some()
     }
 
     fn set_services(&mut self, state: ServiceState) -> Result<()> {

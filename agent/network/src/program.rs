@@ -13,8 +13,9 @@ use imbl::ordmap::DiffItem;
 use skiff_netlink::nft::Family;
 use skiff_netlink::{Cidr, octets};
 
+use crate::all_ports::{Key, Translation, Translations};
 use crate::config::{HostPort, Protocol};
-use crate::layout::{HOST_PORTS, NODE_PORTS, ONE_OF_MAX, SERVICE_IPS};
+use crate::layout::{ALL_PORTS, FIXED_IPS, HOST_PORTS, NODE_PORTS, ONE_OF_MAX, SERVICE_IPS};
 use crate::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
 
 /// Identifies a chain. If two claim the same address and port, the first in this order wins, because cluster IPs are
@@ -29,17 +30,23 @@ pub enum ChainId {
     SourceRestricted(PortKey),
     /// Connections from a pod or the node to an external address, if both traffic policies are `Local`.
     ClusterWide(PortKey),
+    /// Connections to any port of a cluster address.
+    AllPorts(Key),
+    /// Connections from a project's pods to the fixed addresses of one of its services.
+    Fixed(Key),
     Host(Protocol, u16),
 }
 
 impl ChainId {
-    pub(crate) fn protocol(&self) -> Protocol {
+    /// `None` if the chain is for all protocols.
+    pub(crate) fn protocol(&self) -> Option<Protocol> {
         match self {
             ChainId::ClusterIp(key)
             | ChainId::External(key)
             | ChainId::SourceRestricted(key)
-            | ChainId::ClusterWide(key) => key.protocol,
-            ChainId::Host(protocol, _) => *protocol,
+            | ChainId::ClusterWide(key) => Some(key.protocol),
+            ChainId::AllPorts(_) | ChainId::Fixed(_) => None,
+            ChainId::Host(protocol, _) => Some(*protocol),
         }
     }
 }
@@ -51,6 +58,8 @@ impl fmt::Display for ChainId {
             ChainId::External(key) => ("ext", key),
             ChainId::SourceRestricted(key) => ("from", key),
             ChainId::ClusterWide(key) => ("all", key),
+            ChainId::AllPorts((namespace, service)) => return write!(f, "any/{namespace}/{service}"),
+            ChainId::Fixed((namespace, service)) => return write!(f, "fixed/{namespace}/{service}"),
             ChainId::Host(protocol, port) => return write!(f, "host/{}/{port}", protocol.as_str()),
         };
         write!(f, "{kind}/{}/{}/{}/{}", key.namespace, key.service, key.protocol.as_str(), key.port)
@@ -65,6 +74,8 @@ pub enum ChainRule {
         endpoints: Vec<Endpoint>,
         sticky: Option<Affinity>,
     },
+    /// Send to the address of one of the endpoints, whose port is 0, and keep the port.
+    Translate(Vec<Endpoint>),
     /// Send connections from this range to another chain.
     From(Cidr, ChainId),
     /// Send the node's own connections to another chain, marked: their source may be a load balancer address.
@@ -107,7 +118,7 @@ impl ChainRule {
 
     fn endpoints(&self) -> &[Endpoint] {
         match self {
-            ChainRule::Balance { endpoints, .. } => endpoints,
+            ChainRule::Balance { endpoints, .. } | ChainRule::Translate(endpoints) => endpoints,
             ChainRule::Host(_, endpoint) => std::slice::from_ref(endpoint),
             ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark | ChainRule::Drop | ChainRule::Reject => &[],
         }
@@ -139,6 +150,8 @@ impl ChainBody {
 pub struct Program {
     /// The input for the Service chains.
     services: ServiceState,
+    /// The input for the chains of Services that have all ports.
+    translations: Translations,
     pub(crate) chains: OrdMap<ChainId, Arc<ChainBody>>,
     /// The chains that claim each element, sorted; the first wins. There is almost always one, and a set would use ten
     /// times the memory.
@@ -187,6 +200,48 @@ impl Program {
         next
     }
 
+    /// Updates the chains of the Services that have all ports. `pods` are the UIDs and addresses of this node's pods.
+    pub(crate) fn translate<'a>(&mut self, pods: impl Iterator<Item = (&'a str, IpAddr)>, family: Family) {
+        let translations = self.services.all_ports.clone();
+        let previous = std::mem::replace(&mut self.translations, translations.clone());
+
+        for difference in previous.services.diff(&translations.services) {
+            let (key, translation) = match difference {
+                DiffItem::Add(key, translation) | DiffItem::Update { new: (key, translation), .. } => {
+                    (key, Some(translation))
+                }
+                DiffItem::Remove(key, _) => (key, None),
+            };
+            let body = translation.map(|translation| {
+                let ips = translation.cluster_ips.iter().filter(|ip| family.has(**ip));
+                ChainBody {
+                    elements: ips.map(|ip| (ALL_PORTS, octets(*ip))).collect(),
+                    ..translation_chain(translation, family)
+                }
+            });
+            self.put(ChainId::AllPorts(key.clone()), body.filter(|body| !body.elements.is_empty()));
+        }
+
+        let mut fixed = BTreeMap::new();
+        for (uid, source) in pods {
+            for (key, translation) in translations.fixed_for(uid) {
+                let body =
+                    fixed.entry(ChainId::Fixed(key.clone())).or_insert_with(|| translation_chain(translation, family));
+                let ips = translation.fixed_ips.iter().filter(|ip| family.has(**ip));
+                body.elements.extend(ips.map(|ip| (FIXED_IPS, [octets(source), octets(*ip)].concat())));
+            }
+        }
+
+        let existing = self.chains.range(ChainId::Fixed(Key::default())..ChainId::Host(Protocol::Tcp, 0));
+        let removed: Vec<_> = existing.map(|(id, _)| id.clone()).filter(|id| !fixed.contains_key(id)).collect();
+        for id in removed {
+            self.put(id, None);
+        }
+        for (id, body) in fixed {
+            self.put(id, Some(body));
+        }
+    }
+
     /// The endpoints for a client's new connection: empty if the table drops or rejects it, `None` if no rule applies.
     /// `local_ips` has the addresses of this node.
     pub(crate) fn backends(
@@ -200,8 +255,12 @@ impl Program {
         let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, destination.port())));
         let by_port =
             by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !destination.ip().is_loopback()));
-        let mut elements =
-            [(SERVICE_IPS, address_key(destination.ip(), protocol, destination.port()))].into_iter().chain(by_port);
+        let by_address = [
+            (SERVICE_IPS, address_key(destination.ip(), protocol, destination.port())),
+            (ALL_PORTS, octets(destination.ip())),
+            (FIXED_IPS, [octets(client), octets(destination.ip())].concat()),
+        ];
+        let mut elements = by_address.into_iter().chain(by_port);
 
         let lines_of = |id: &ChainId| self.chains.get(id).map(|body| body.lines.iter());
         let mut lines = lines_of(elements.find_map(|element| self.claims.get(&element)?.first())?)?;
@@ -233,7 +292,7 @@ impl Program {
                 DiffItem::Update { old: (id, old), new: (_, new) } => (id, !endpoints(old).is_subset(&endpoints(new))),
                 DiffItem::Remove(id, old) => (id, !endpoints(old).is_empty()),
             };
-            has_changed_udp |= id.protocol() == Protocol::Udp;
+            has_changed_udp |= matches!(id.protocol(), None | Some(Protocol::Udp));
             has_lost_endpoints |= loses_endpoints;
         }
         (has_changed_udp, has_lost_endpoints)
@@ -288,6 +347,15 @@ fn cluster_ip_chain(key: &PortKey, port: &ServicePort) -> ChainBody {
         elements: elements.collect(),
         by_address_only: !port.preserve_client_ip,
     }
+}
+
+/// A chain without elements.
+fn translation_chain(translation: &Translation, family: Family) -> ChainBody {
+    let pods = translation.pods.iter().filter(|ip| family.has(**ip));
+    let endpoints: Vec<_> = pods.map(|ip| Endpoint { ip: *ip, port: 0 }).collect();
+
+    let line = if endpoints.is_empty() { ChainRule::Reject } else { ChainRule::Translate(endpoints) };
+    ChainBody { lines: vec![line], ..ChainBody::default() }
 }
 
 /// `None` if the port is not exposed externally.

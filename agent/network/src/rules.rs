@@ -18,6 +18,7 @@ use skiff_netlink::Cidr;
 use skiff_netlink::nft::Family;
 use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_per_port, fits};
 
+use crate::all_ports::{self, Translation, Translations};
 use crate::config::{HostPort, Protocol};
 
 /// Maximum endpoints times ports for stateful session affinity. Each pair needs a kernel set on every node.
@@ -136,6 +137,7 @@ pub struct ServiceState {
     ports: OrdMap<PortKey, Arc<ServicePort>>,
     /// The ports with `loopback_ips`.
     on_loopback: OrdSet<PortKey>,
+    pub all_ports: Translations,
 }
 
 /// Addresses that a Service may not claim as external IPs. Otherwise any Service author could intercept traffic
@@ -241,7 +243,7 @@ pub fn ports(
 ) -> Vec<(PortKey, ServicePort)> {
     let Some(spec) = service.spec.as_ref().filter(|_| is_proxied(&service.metadata)) else { return Vec::new() };
     let cluster_ips = cluster_ips(service);
-    if spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() {
+    if spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() || all_ports::share(service).is_some() {
         return Vec::new();
     }
 
@@ -296,6 +298,11 @@ pub fn ports(
     };
 
     spec.ports.iter().flatten().take(PORTS_MAX).filter_map(port_rules).collect()
+}
+
+/// Computes a node's rule for a Service that has all ports.
+pub fn translation(service: &Service, slices: &[Arc<EndpointSlice>]) -> Option<Translation> {
+    Translation::of(service, slices, cluster_ips(service))
 }
 
 fn loopback_ips(service: &Service, key: &PortKey) -> Vec<IpAddr> {

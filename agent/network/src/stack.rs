@@ -360,7 +360,13 @@ impl FamilyStack {
     /// The next program, derived from the current one.
     fn program(&self, current: &Program, desired: &DesiredNetwork) -> Program {
         let hosts = self.pods(desired).map(|(_, ip, pod)| (ip, pod.host_ports.as_slice()));
-        current.next(&desired.services, hosts, &self.cluster)
+        let mut next = current.next(&desired.services, hosts, &self.cluster);
+
+        // The relay cannot listen on all ports.
+        if !self.uses_relay() {
+            next.translate(self.pods(desired).map(|(uid, ip, _)| (uid, ip)), self.family);
+        }
+        next
     }
 
     /// Commits an incremental change. A rejection means that another program changed the table, so it is rebuilt.

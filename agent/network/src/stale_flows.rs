@@ -36,7 +36,7 @@ impl StaleFlows<'_> {
         let backend = Endpoint { ip: reply.source, port: reply.source_port };
         let destination = (ip, original.destination_port).into();
         match self.program.backends(protocol, original.source, destination, &self.local) {
-            Some(endpoints) => !endpoints.contains(&backend),
+            Some(endpoints) => !endpoints.contains(&backend) && !endpoints.contains(&Endpoint { port: 0, ..backend }),
             None if self.services.contains(ip) => true,
             None => {
                 let was_ours =

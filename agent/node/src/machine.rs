@@ -7,6 +7,7 @@ use skiff_daemon::address::address_towards;
 use skiff_json::{Value, json};
 use skiff_objects::ingress::PORTS;
 use skiff_pods::{NodeCapacity, Pressure};
+use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::fencing::{FENCES, LEASES};
 use skiff_types::node_labels::is_restricted;
 use skiff_types::quantity::{Format, Quantity};
@@ -187,7 +188,7 @@ impl Machine {
         }
 
         // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
-        let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports});
+        let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true"});
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }
 

@@ -22,6 +22,30 @@ pub const DEVICES: &str = "skiff.dev/devices";
 pub const DOCKER_NETWORK: &str = "skiff.dev/docker-network";
 /// Service annotation with the comma-separated networks on which other namespaces resolve its name.
 pub const NETWORKS: &str = "skiff.dev/networks";
+/// Service annotation with the project's own networks that it is on, under the names by which other projects join them.
+pub const OWN_NETWORKS: &str = "skiff.dev/own-networks";
+/// Service annotation `NETWORK/NAMESPACE`: the names that the namespace has on that network resolve in the Service's.
+pub const JOINED_WITH: &str = "skiff.dev/joined-with";
+/// Service annotation with a further name that no Service can have, such as one with dots.
+pub const FULL_NAME: &str = "skiff.dev/full-name";
+/// Annotation of a headless Service with the comma-separated Services whose cluster IPs its name resolves to.
+pub const ADDRESSES: &str = "skiff.dev/addresses";
+/// Annotation of a headless Service with the comma-separated Services that resolve external names for its pods.
+pub const RESOLVERS: &str = "skiff.dev/resolvers";
+/// Service annotation for pods on the host's network. Cluster DNS leaves port 53 of the nodes to them.
+pub const HOST_NETWORK: &str = "skiff.dev/host-network";
+/// Service annotation `INDEX/COUNT`: it is one of `COUNT` Services that divide the same pods among them, on all ports.
+pub const ALL_PORTS: &str = "skiff.dev/all-ports";
+/// Annotation of such a Service with the comma-separated addresses at which its project's pods also reach it.
+pub const FIXED_IPS: &str = "skiff.dev/fixed-ips";
+/// Service annotation that, if `true`, sends traffic to unready pods while no pod serves.
+pub const FALL_BACK_TO_UNREADY: &str = "skiff.dev/fall-back-to-unready";
+/// Pod annotation with comma-separated names for its own address, of which the first is canonical.
+pub const POD_NAMES: &str = "skiff.dev/pod-names";
+/// Pod annotation with comma-separated names for its node's address.
+pub const NODE_NAMES: &str = "skiff.dev/node-names";
+/// Node annotation of an agent that implements these names and addresses.
+pub const COMPOSE_NAMES: &str = "skiff.dev/compose-names";
 /// The command of a container that does not start, but terminates with its image's settings as the message.
 pub const INSPECT_COMMAND: &str = "skiff.dev/inspect-image";
 /// The fields of an image's configuration in that message, besides `Id`.

@@ -113,6 +113,10 @@ pub enum Expr {
         address: u32,
         port: u32,
     },
+    /// DNAT of any protocol to the address in this register, which keeps the port.
+    DestinationAddressNat {
+        address: u32,
+    },
     SourceNat {
         address: u32,
     },
@@ -208,6 +212,9 @@ impl Expr {
             }),
             Expr::DestinationNat { address, port } => emit("nat", &|data| {
                 data.number_be(1, 1).number_be(2, family as u32).number_be(3, *address).number_be(5, *port);
+            }),
+            Expr::DestinationAddressNat { address } => emit("nat", &|data| {
+                data.number_be(1, 1).number_be(2, family as u32).number_be(3, *address);
             }),
             Expr::SourceNat { address } => emit("nat", &|data| {
                 data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);

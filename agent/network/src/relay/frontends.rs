@@ -27,6 +27,7 @@ impl Frontends {
     pub fn of(program: Program, node_ip: IpAddr, dns_ip: Option<IpAddr>) -> Frontends {
         let mut chains = BTreeMap::new();
         for (element, id) in program.claims.iter().filter_map(|(element, ids)| Some((element, ids.first()?))) {
+            let Some(protocol) = id.protocol() else { continue };
             let (ip, port) = address_and_port(element);
             for line in program.chains.get(id).iter().flat_map(|body| &body.lines) {
                 let ip = match line {
@@ -36,10 +37,7 @@ impl Frontends {
                     _ => ip,
                 };
                 if ip.is_none() || ip != dns_ip {
-                    chains.insert(
-                        Frontend { protocol: id.protocol(), address: (ip.unwrap_or(node_ip), port).into() },
-                        id.clone(),
-                    );
+                    chains.insert(Frontend { protocol, address: (ip.unwrap_or(node_ip), port).into() }, id.clone());
                 }
             }
         }
@@ -60,7 +58,7 @@ impl Frontends {
                 // A connection to a local address has that address as its source.
                 ChainRule::FromNode(target) if client == frontend.address.ip() => lines = lines_of(target)?,
                 ChainRule::Host(..) | ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark => {}
-                ChainRule::Drop | ChainRule::Reject => return None,
+                ChainRule::Translate(_) | ChainRule::Drop | ChainRule::Reject => return None,
             }
         }
     }

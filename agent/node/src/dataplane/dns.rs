@@ -1,7 +1,8 @@
 //! Cluster DNS in the data plane process: its sockets and its upstream resolvers.
 //!
 //! Linux allows no listener on one address while another program, such as dnsmasq, holds the same port on the wildcard
-//! address. DNS then listens on [`FALLBACK_PORT`], and nftables redirects port 53 there.
+//! address. DNS then listens on [`FALLBACK_PORT`], and nftables redirects port 53 there. It also moves there to let
+//! such a program start in a pod on the host's network.
 
 use super::protocol::Config;
 use anyhow::Context as _;
@@ -26,6 +27,8 @@ const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct Dns {
     pub server: Server,
     redirect: Option<DnsRedirect>,
+    /// An attempt to leave port 53 has failed, as it does without nftables.
+    cannot_move: bool,
     ip: IpAddr,
     configured: Vec<Upstream>,
     registrations: Vec<Registration>,
@@ -33,7 +36,31 @@ pub struct Dns {
 
 impl Dns {
     pub async fn start(config: &Config, sockets: &Sockets, zone: watch::Receiver<Arc<Zone>>) -> anyhow::Result<Dns> {
-        let (udp, tcp) = open(config.dns_ip, sockets).await?;
+        Dns::start_on(open(config.dns_ip, sockets).await?, config, sockets, zone)
+    }
+
+    /// Moves to [`FALLBACK_PORT`], unless DNS is there already.
+    pub fn free_standard_port(&mut self, config: &Config, sockets: &Sockets, zone: watch::Receiver<Arc<Zone>>) {
+        if self.redirect.is_some() || self.cannot_move {
+            return;
+        }
+
+        let bound = bind(SocketAddr::new(self.ip, FALLBACK_PORT)).map_err(anyhow::Error::from);
+        match bound.and_then(|bound| Dns::start_on(bound, config, sockets, zone)) {
+            Ok(moved) => *self = moved,
+            Err(error) => {
+                self.cannot_move = true;
+                tracing::warn!("cluster DNS keeps port {DNS_PORT}, so no pod can bind it on all addresses: {error:#}");
+            }
+        }
+    }
+
+    fn start_on(
+        (udp, tcp): (UdpSocket, TcpListener),
+        config: &Config,
+        sockets: &Sockets,
+        zone: watch::Receiver<Arc<Zone>>,
+    ) -> anyhow::Result<Dns> {
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
 
@@ -44,8 +71,8 @@ impl Dns {
                 .inspect_err(|error| tracing::warn!("cannot remove the DNS redirect: {error:#}"));
             None
         } else {
-            let redirect = DnsRedirect::install(address).context("port 53 is taken and cannot be redirected")?;
-            tracing::info!("another program holds port {DNS_PORT}, so cluster DNS is redirected to {address}");
+            let redirect = DnsRedirect::install(address).context("port 53 cannot be redirected")?;
+            tracing::info!("port {DNS_PORT} is left to other programs, so cluster DNS is redirected to {address}");
             Some(redirect)
         };
 
@@ -53,7 +80,7 @@ impl Dns {
         let configured: Vec<_> = config.dns_upstreams.iter().flat_map(|text| text.parse()).collect();
         let bound = vec![(udp.try_into()?, tcp.try_into()?)];
         let server = Server::start_on(bound, upstreams(&configured, ip), zone);
-        Ok(Dns { server, redirect, ip, configured, registrations })
+        Ok(Dns { server, redirect, cannot_move: false, ip, configured, registrations })
     }
 
     /// Repairs the redirect, and picks up changes of the host's resolv.conf.
@@ -94,7 +121,6 @@ async fn open(ip: IpAddr, sockets: &Sockets) -> io::Result<(UdpSocket, TcpListen
         return Ok((udp.into(), tcp.into()));
     }
 
-    let bind = |address| io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?));
     for _ in 0..BIND_ATTEMPTS {
         match bind(standard) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
@@ -103,4 +129,8 @@ async fn open(ip: IpAddr, sockets: &Sockets) -> io::Result<(UdpSocket, TcpListen
         tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
     bind(fallback)
+}
+
+fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+    Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?))
 }

@@ -55,6 +55,7 @@ impl Services {
         let dns = Err(String::new());
         let mut services = Services { config, sockets, state, zone, table, dns, proxy, listening, checks };
         services.start_dns().await;
+        services.free_dns_port();
         services
     }
 
@@ -63,6 +64,7 @@ impl Services {
         self.state.apply(update);
         self.zone.send_replace(Arc::new(self.state.zone.clone()));
         publish_table(&self.table, &self.state.ingress);
+        self.free_dns_port();
         if let Some(checks) = &mut self.checks {
             checks.update(&self.state.health);
             checks.node.send_modify(|node| node.is_eligible = self.state.is_node_eligible());
@@ -82,6 +84,7 @@ impl Services {
         self.log_port_conflicts();
         if self.dns.is_err() {
             self.start_dns().await;
+            self.free_dns_port();
         }
 
         match &mut self.dns {
@@ -93,6 +96,14 @@ impl Services {
     async fn start_dns(&mut self) {
         let started = Dns::start(&self.config, &self.sockets, self.zone.subscribe()).await;
         self.dns = started.map_err(|error| format!("cluster DNS cannot listen on {}: {error:#}", self.config.dns_ip));
+    }
+
+    fn free_dns_port(&mut self) {
+        if self.state.is_dns_port_wanted
+            && let Ok(dns) = &mut self.dns
+        {
+            dns.free_standard_port(&self.config, &self.sockets, self.zone.subscribe());
+        }
     }
 
     /// A taken port fails no task, because the node's `IngressReady` condition reports it.

@@ -9,6 +9,7 @@ use skiff_dns::Zone;
 use skiff_ingress::Table;
 use skiff_network::rules;
 use skiff_pods::Key;
+use skiff_types::compose::HOST_NETWORK;
 use std::net::IpAddr;
 
 pub struct DataPlaneState {
@@ -17,6 +18,8 @@ pub struct DataPlaneState {
     pub zone: Zone,
     pub ingress: Table,
     pub health: health::DesiredHealthChecks,
+    /// Whether a Service has requested port 53 of the nodes. It stays set, so that DNS changes its port only once.
+    pub is_dns_port_wanted: bool,
 }
 
 impl DataPlaneState {
@@ -30,6 +33,7 @@ impl DataPlaneState {
             zone,
             ingress: Table::default(),
             health: health::DesiredHealthChecks::new(),
+            is_dns_port_wanted: false,
         }
     }
 
@@ -65,5 +69,8 @@ impl DataPlaneState {
             None => self.health.remove(key),
         };
         self.zone.set(&key.0, &key.1, service.map(|service| &**service), &slices);
+
+        let annotations = service.and_then(|service| service.metadata.annotations.as_ref());
+        self.is_dns_port_wanted |= annotations.is_some_and(|annotations| annotations.contains_key(HOST_NETWORK));
     }
 }

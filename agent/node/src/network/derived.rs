@@ -90,6 +90,7 @@ impl DerivedNetworkState {
     /// Updates the state from the current tables and server addresses.
     pub fn update(&mut self, tables: &Tables, servers: &[IpAddr]) {
         self.update_policies(tables);
+        self.update_projects(tables);
         let mut services = self.applied.services_changed(tables);
         let is_reassigned = self.update_assignments(tables, &services);
         let have_nodes_changed = self.update_nodes(tables, servers);
@@ -122,10 +123,24 @@ impl DerivedNetworkState {
         let slices = tables.slices_of(key);
         let ports = service.map(|service| rules::ports(service, &slices, &self.local_node, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
+        let translation = service.and_then(|service| rules::translation(service, &slices));
+        self.rules.all_ports.set(key, translation);
+
         match service.filter(|service| skiff_objects::ingress::announcer(service) == Some(&self.local_node.node)) {
             Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
             None => self.announced.remove(key),
         };
+    }
+
+    fn update_projects(&mut self, tables: &Tables) {
+        for (_, old, new) in self.applied.desired.pods.differences(&tables.desired.pods) {
+            if let Some(old) = old {
+                self.rules.all_ports.set_pod(uid(old), None);
+            }
+            if let Some(new) = new {
+                self.rules.all_ports.set_pod(uid(new), Some(&new.metadata));
+            }
+        }
     }
 
     fn update_policies(&mut self, tables: &Tables) {

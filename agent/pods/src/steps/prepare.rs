@@ -255,9 +255,10 @@ fn render_etc_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> EtcFiles {
     let spec = pod.spec.clone().unwrap_or_default();
     let resolver =
         etc_files::resolver(&spec, namespace, &config.cluster_dns, &config.cluster_domain, &ctx.host_resolver());
+    let hosts = etc_files::hosts(pod, &hostname, &config.cluster_domain, &downward_context.pod_ips, &host_file);
 
     vec![
-        ("hosts", etc_files::hosts(pod, &hostname, &config.cluster_domain, &downward_context.pod_ips, &host_file)),
+        ("hosts", hosts + &etc_files::node_hosts(pod, &downward_context.host_ips)),
         ("hostname", format!("{hostname}\n")),
         ("resolv.conf", resolver.text()),
     ]

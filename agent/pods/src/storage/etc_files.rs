@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use skiff_types::compose::{NODE_NAMES, POD_NAMES};
 
 /// The pod's hostname.
 pub fn hostname(pod: &Pod, node_name: &str) -> String {
@@ -69,7 +70,7 @@ pub fn hosts(pod: &Pod, hostname: &str, domain: &str, pod_ips: &[String], host_f
         for ip in pod_ips {
             match fqdn(pod, hostname, domain) {
                 Some(full_name) => text.push_str(&format!("{ip}\t{full_name}\t{hostname}\n")),
-                None => text.push_str(&format!("{ip}\t{hostname}\n")),
+                None => text.push_str(&format!("{ip}\t{}\n", own_names(pod, hostname).join("\t"))),
             }
         }
     }
@@ -82,6 +83,28 @@ pub fn hosts(pod: &Pod, hostname: &str, domain: &str, pod_ips: &[String], host_f
         ));
     }
     text
+}
+
+/// The lines of `/etc/hosts` for the names that a pod gives its node.
+pub fn node_hosts(pod: &Pod, node_ips: &[String]) -> String {
+    let lines = node_ips.iter().flat_map(|ip| names_in(pod, NODE_NAMES).map(move |name| format!("{ip}\t{name}\n")));
+    lines.collect()
+}
+
+fn own_names<'p>(pod: &'p Pod, hostname: &'p str) -> Vec<&'p str> {
+    let mut names: Vec<_> = names_in(pod, POD_NAMES).collect();
+    if !names.contains(&hostname) {
+        names.push(hostname);
+    }
+    names
+}
+
+/// The host names in an annotation, which the API server has not validated.
+fn names_in<'p>(pod: &'p Pod, key: &str) -> impl Iterator<Item = &'p str> + use<'p> {
+    let list = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+
+    list.map_or("", String::as_str).split(',').filter(move |name| !name.is_empty() && name.bytes().all(is_allowed))
 }
 
 /// The contents of a resolv.conf(5).
@@ -285,6 +308,16 @@ mod tests {
         check(json!({"setHostnameAsFQDN": true, "subdomain": "s"}), Ok("p.s.n.svc.cluster.local"));
         check(json!({"setHostnameAsFQDN": true, "subdomain": "s".repeat(60)}), Err("64 characters is the max"));
         check(json!({"setHostnameAsFQDN": true, "subdomain": "s", "hostNetwork": true}), Ok("node"));
+    }
+
+    #[test]
+    fn annotations_name_the_pod_and_its_node() {
+        let annotations = json!({POD_NAMES: "mail.example.org,mail,a\nb", NODE_NAMES: "host.docker.internal"});
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+
+        let text = hosts(&pod, "mail", "cluster.local", &["10.0.0.1".into()], "");
+        assert_eq!(text.lines().last(), Some("10.0.0.1\tmail.example.org\tmail"));
+        assert_eq!(node_hosts(&pod, &["192.0.2.1".into()]), "192.0.2.1\thost.docker.internal\n");
     }
 
     #[test]

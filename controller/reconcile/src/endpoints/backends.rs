@@ -3,6 +3,8 @@
 //! A pod serves while it is Ready and its node is not suspected. Missing heartbeats alone never remove a Service's last
 //! endpoints: if every ready pod is on a lost node, they all stay, so that an isolated control plane cannot break a
 //! working Service.
+//!
+//! A Service can also fall back to unready pods while no pod serves.
 
 use crate::action::Context;
 use crate::{nodes, pods};
@@ -10,7 +12,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_types::bug;
-use skiff_view::{Key, Lease, Pod};
+use skiff_types::compose::FALL_BACK_TO_UNREADY;
+use skiff_view::{Key, Lease, Pod, Trouble};
 use std::sync::Arc;
 
 /// A pod that backs a Service, with its endpoint conditions.
@@ -25,12 +28,11 @@ pub(super) struct Backend {
 
 pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<Backend> {
     let publishes_all = service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true);
-    let annotation = service
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|annotations| annotations.get(skiff_types::keys::PUBLISH_UNREADY));
-    let publishes_unready = annotation.is_some_and(|value| value == "true");
+    let is_set = |key: &str| {
+        let value = service.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key));
+        value.is_some_and(|value| value == "true")
+    };
+    let publishes_unready = is_set(skiff_types::keys::PUBLISH_UNREADY);
 
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default();
@@ -45,10 +47,14 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
     let was_ready = |pod: &Pod| pod.is_ready() || pods::unready_reason(pod) == Some(nodes::NODE_LOST);
     let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(context, pod);
     let should_keep_lost_pods = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
+    let serves = |pod: &Pod| is_healthy(pod) || (should_keep_lost_pods && was_ready(pod));
+
+    let falls_back = is_set(FALL_BACK_TO_UNREADY) && !candidates.iter().any(|pod| serves(pod));
+    let fallbacks = if falls_back { fallback_pods(context, &candidates) } else { Vec::new() };
 
     let backend = |pod: Arc<Pod>| {
-        let takes_traffic =
-            bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (should_keep_lost_pods && was_ready(&pod));
+        let is_fallback = fallbacks.iter().any(|other| Arc::ptr_eq(other, &pod));
+        let takes_traffic = bug!("unready_pods_are_endpoints") || serves(&pod) || is_fallback;
         let is_published = takes_traffic || (publishes_unready && !is_down(context, &pod));
         let is_terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
         // An endpoint that is `serving` but neither ready nor terminating gets no traffic and keeps its own DNS name.
@@ -60,6 +66,18 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
         Backend { zone, ready: is_ready, serving: takes_traffic || keeps_name, terminating: is_terminating, pod }
     };
     candidates.into_iter().map(backend).collect()
+}
+
+/// The unready pods that are most likely to respond: the running ones of the oldest version. Those of a rollout may
+/// still be starting.
+fn fallback_pods(context: &Context<'_>, candidates: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+    let runs = |pod: &&Arc<Pod>| {
+        let is_started = matches!(pod.trouble.as_deref(), None | Some(Trouble::Crashing { stable_at: Some(_), .. }));
+        is_started && !pod.has_completed && !pod.is_deleting() && !is_down(context, pod)
+    };
+
+    let Some(oldest) = candidates.iter().filter(runs).min_by_key(|pod| pod.created) else { return Vec::new() };
+    candidates.iter().filter(runs).filter(|pod| pod.labels == oldest.labels).cloned().collect()
 }
 
 /// Whether the pod's node has probably failed, or has stopped the pod because its fencing lease expired.

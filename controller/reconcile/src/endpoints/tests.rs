@@ -78,6 +78,31 @@ fn cluster(objects: Vec<Value>) -> World {
 }
 
 #[test]
+fn a_service_falls_back_to_its_oldest_unready_pods_while_none_serves() {
+    let created = |minute: u8, version: &str| {
+        let created = format!("1970-01-01T00:0{minute}:00Z");
+        json!({"metadata": {"creationTimestamp": created, "labels": {"version": version}}})
+    };
+    let old = |number, ready| pod(number, "n", ready, created(number, "old"));
+    let new = |ready| pod(3, "m", ready, created(3, "new"));
+    let with = |pods: Vec<Value>| {
+        let service = service(json!({"metadata": {"annotations": {"skiff.dev/fall-back-to-unready": "true"}}}));
+        cluster([vec![service], pods].concat())
+    };
+
+    for (what, world, expected) in [
+        ("all are unready", with(vec![old(1, false), old(2, false)]), "1:rs 2:rs"),
+        ("one is ready", with(vec![old(1, false), old(2, true)]), "1: 2:rs"),
+        ("an update starts", with(vec![old(1, true), new(false)]), "1:rs 3:"),
+        ("a rollback starts", with(vec![old(1, false), new(false)]), "1:rs 3:"),
+        ("the rollback is ready", with(vec![old(1, false), new(true)]), "1: 3:rs"),
+        ("the node is lost", with(vec![old(1, false), new(false)]).with_lost_nodes(&["n"]), "1: 3:rs"),
+    ] {
+        check(what, world, &[&format!("create [http=8080/TCP] {expected}")]);
+    }
+}
+
+#[test]
 fn selects_endpoints() {
     let none = || json!({});
     let with = |pods: Vec<Value>| cluster([vec![service(none())], pods].concat());
