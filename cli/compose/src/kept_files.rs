@@ -28,6 +28,13 @@ pub fn annotate(context: &Context<'_>, draft: &mut Draft) {
     }
 }
 
+/// Whether the service runs with exactly the settings of this complete pod.
+pub fn is_deployed(context: &Context<'_>, draft: &Draft) -> bool {
+    let key =
+        context.deployed(draft).and_then(|(workload, _)| meta::annotation(&workload["spec"]["template"], KEEP_FILES));
+    key.is_some_and(|key| key.starts_with(&settings_hash(draft)))
+}
+
 /// Covers the content of env files, but not that of mounted files, which Docker does not copy.
 fn settings_hash(draft: &Draft) -> String {
     let mut metadata = draft.metadata.clone();

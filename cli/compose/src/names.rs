@@ -15,6 +15,9 @@ pub const RESTARTS_WITH_ANNOTATION: &str = "compose.skiff.dev/restarts-with";
 pub const ONE_OFF_LABEL: &str = "compose.skiff.dev/one-off";
 /// On a Service: the `ADDRESS:PORT/PROTOCOL` entries that `up` publishes on the nodes' loopback.
 pub const LOOPBACK_ANNOTATION: &str = "compose.skiff.dev/loopback";
+/// Followed by a network's name, on the pods that are attached to it. The value is the project, or empty if the network
+/// has a name by which projects share it.
+pub const NETWORK_LABEL: &str = "network.compose.skiff.dev/";
 
 const LABEL_MAX: usize = 63;
 
@@ -30,6 +33,12 @@ pub fn dns_label(name: &str) -> String {
         long if long.len() > LABEL_MAX => format!("{}-{}", &long[..LABEL_MAX - 9], &hash(name)[..8]),
         label => label.to_owned(),
     }
+}
+
+/// Whether a resolver can look the name up. As in Docker, it may have underscores.
+pub fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    name.split('.').all(|label| (1..=LABEL_MAX).contains(&label.len()) && label.bytes().all(is_allowed))
 }
 
 /// The name of an object for a path. Different paths get different names.

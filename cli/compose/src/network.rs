@@ -1,94 +1,48 @@
-//! Converts service names to headless Services, and networks to NetworkPolicies.
+//! Converts networks to NetworkPolicies, and a service's settings for them to those of its pod.
 
 use crate::fields::{Fields, scalar};
-use crate::names::{dns_label, selector};
+use crate::names::{NETWORK_LABEL, dns_label, selector};
 use crate::output::{Context, Draft, push};
-use crate::unsupported;
+use crate::{addresses, hosts, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
-use skiff_types::compose::{DOCKER_NETWORK, NETWORKS};
-use skiff_types::keys::PUBLISH_UNREADY;
-use std::collections::BTreeMap;
+use skiff_types::compose::DOCKER_NETWORK;
 use std::net::IpAddr;
 
-/// Followed by a network's name, on the pods that are attached to it.
-const NETWORK_LABEL: &str = "network.compose.skiff.dev/";
 /// The driver option with the default address of published ports.
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
-/// Creates a Service for each name of each service. `drafts` have their names in the file.
-pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) -> anyhow::Result<()> {
-    // A service's own name wins over another's alias.
-    let mut names: Vec<_> = drafts.iter().map(|(name, _)| (name.clone(), name.clone())).collect();
-    for (service, draft) in drafts.iter_mut() {
-        let mut copy = draft.fields.clone();
-        let is_scaled = context.settings.scale.get(&draft.service.name).is_some_and(|count| *count > 1);
-        ensure!(
-            !is_scaled || !copy.rest.contains_key("container_name"),
-            "{} allows one container; remove it to scale",
-            copy.at("container_name")
-        );
-
-        let mut aliases =
-            Vec::from_iter(draft.fields.text("container_name")?.into_iter().chain(copy.text("hostname")?));
-        for (_, mut network) in copy.named("networks")? {
-            aliases.extend(network.texts("aliases")?);
-        }
-        names.extend(aliases.into_iter().map(|alias| (alias, service.clone())));
-        let links = draft.fields.texts("links")?;
-        names.extend(links.iter().filter_map(|link| link.split_once(':')).map(|(to, alias)| (alias.into(), to.into())));
-    }
-
-    let mut owners = BTreeMap::new();
-    for (at, (name, service)) in names.into_iter().enumerate() {
-        let label = dns_label(&name);
-        let is_own = at < drafts.len();
-        if label != name.to_lowercase().replace('_', "-") {
-            context.warn(format!("services.{service}: the name {name} does not resolve in the cluster; use {label}"));
-        }
-
-        match owners.get(&label) {
-            Some(owner) if is_own => bail!("the services {owner} and {service} both become {label}; rename one"),
-            Some(owner) if *owner != service => {
-                context.warn(format!("services.{service}: the name {name} resolves only to {owner}"))
-            }
-            Some(_) => {}
-            None => {
-                let Some((_, draft)) = drafts.iter_mut().find(|(name, _)| *name == service) else { continue };
-                let networks = shared_networks(context, draft)?;
-                let host_name = draft.host.as_ref().unwrap_or(&draft.service.name);
-                // Without a cluster IP, every port is reachable, declared or not.
-                let spec = json!({"clusterIP": "None", "selector": selector(&context.project.name, host_name)});
-                let mut object = context.object("Service", &label, Some(host_name), json!({"spec": spec}));
-                object["metadata"]["annotations"] = json!({PUBLISH_UNREADY: "true", NETWORKS: networks.join(",")});
-                draft.service.objects.push(object);
-                owners.insert(label, service);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The names of the service's networks that other projects can join.
-fn shared_networks(context: &Context<'_>, draft: &Draft) -> anyhow::Result<Vec<String>> {
+/// The names under which other projects join the service's networks: of those that have a `name`, and of the project's
+/// own.
+pub fn joinable_names(context: &Context<'_>, draft: &Draft) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let mut keys: Vec<_> = draft.fields.clone().entries("networks")?.keys().cloned().collect();
     if keys.is_empty() && !draft.fields.rest.contains_key("network_mode") {
         keys.push("default".into());
     }
 
-    let mut names = Vec::new();
+    let mut shared = Vec::new();
+    let mut own = Vec::new();
     for key in keys {
         let mut network = context.definitions["networks"].get(&key).cloned().unwrap_or_default();
-        names.extend(shared_name(&mut network, &key)?);
+        match shared_name(&mut network, &key)? {
+            Some(name) => shared.push(dns_label(&name)),
+            None => own.push(dns_label(&format!("{}-{key}", context.project.name))),
+        }
     }
-    Ok(names)
+    Ok((shared, own))
+}
+
+/// The networks of the file that may belong to other projects.
+pub fn named_networks(context: &Context<'_>) -> anyhow::Result<Vec<String>> {
+    let networks = context.definitions["networks"].iter();
+    networks.filter_map(|(key, network)| shared_name(&mut network.clone(), key).transpose()).collect()
 }
 
 /// Projects share a network by giving it the same name.
 fn shared_name(network: &mut Fields, key: &str) -> anyhow::Result<Option<String>> {
     let external = network.take("external").filter(|external| *external != false && *external != "false");
     let own_name = network.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
-    Ok(own_name.as_deref().or(external.map(|_| key)).map(dns_label))
+    Ok(own_name.as_deref().or(external.map(|_| key)).map(str::to_owned))
 }
 
 /// Adds the rules for published ports and Ingresses to the pod's NetworkPolicy.
@@ -113,8 +67,8 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         return Ok(());
     }
 
-    resolver(context, draft)?;
-    let hostname = draft.fields.text("hostname")?.map(|name| dns_label(name.split('.').next().unwrap_or_default()));
+    hosts::extra_hosts(context, draft)?;
+    resolver(draft)?;
     let mut networks = draft.fields.named("networks")?;
 
     let is_isolated = match draft.fields.text("network_mode")?.as_deref() {
@@ -122,6 +76,9 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             draft.is_exclusive = true;
             draft.pod["hostNetwork"] = true.into();
             draft.pod["dnsPolicy"] = "ClusterFirstWithHostNet".into();
+            if draft.fields.text("hostname")?.is_some() {
+                context.warn(format!("{}: the container has the name of its node", draft.fields.at("hostname")));
+            }
             return Ok(());
         }
         Some("none") => true,
@@ -133,8 +90,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     };
 
     draft.annotate(DOCKER_NETWORK, "true");
-    // Some databases name their data after the host.
-    draft.pod["hostname"] = hostname.unwrap_or_else(|| draft.service.name.clone()).into();
+    hosts::hostname(context, draft)?;
     if networks.is_empty() && !is_isolated {
         networks.push(("default".into(), Fields::default()));
     }
@@ -143,6 +99,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     let mut is_internal = true;
     for (name, mut settings) in networks {
         settings.take("aliases");
+        addresses::take_fixed(context, draft, &mut settings)?;
         let (peer, is_closed) = attach(context, draft, &name)?;
         peers.push(peer);
         is_internal &= is_closed;
@@ -171,14 +128,8 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
     let mut network = if name == "default" { definition.unwrap_or_default() } else { definition? };
     let shared = shared_name(&mut network, name)?;
     let is_shared = shared.is_some();
-    if shared.as_ref().is_some_and(|shared| shared.ends_with("-default")) {
-        context.warn(format!(
-            "{}: another project is on this network only if its file gives it the same `name`",
-            network.path
-        ));
-    }
 
-    let label = format!("{NETWORK_LABEL}{}", shared.unwrap_or_else(|| dns_label(name)));
+    let label = format!("{NETWORK_LABEL}{}", dns_label(shared.as_deref().unwrap_or(name)));
     let value = if is_shared { "" } else { &context.project.name };
     draft.metadata["labels"][&label] = value.into();
     let mut peer = json!({"podSelector": {"matchLabels": {label: value}}});
@@ -202,27 +153,7 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
     Ok((peer, is_internal))
 }
 
-fn resolver(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let hosts = match draft.fields.rest.get("extra_hosts") {
-        Some(Value::Object(_)) => {
-            let mut hosts = draft.fields.mapping("extra_hosts")?;
-            let names: Vec<_> = hosts.rest.keys().cloned().collect();
-            let entries_of = |name: &String| Ok(hosts.texts(name)?.iter().map(|ip| format!("{name}={ip}")).collect());
-            names.iter().map(entries_of).collect::<anyhow::Result<Vec<Vec<_>>>>()?.concat()
-        }
-        _ => draft.fields.texts("extra_hosts")?,
-    };
-
-    for host in hosts {
-        let (name, ip) = host.split_once(['=', ':']).unwrap_or((&host, ""));
-        match ip.trim().trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(ip) => push(&mut draft.pod["hostAliases"], json!({"ip": ip, "hostnames": [name.to_lowercase()]})),
-            Err(_) => {
-                context.warn(format!("{}: {host:?} has no effect; give an IP address", draft.fields.at("extra_hosts")))
-            }
-        }
-    }
-
+fn resolver(draft: &mut Draft) -> anyhow::Result<()> {
     for domain in draft.fields.texts("dns_search")? {
         push(&mut draft.pod["dnsConfig"]["searches"], domain.into());
     }

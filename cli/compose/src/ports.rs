@@ -6,6 +6,7 @@ use crate::output::{Context, Draft, HOSTNAME, push};
 use crate::unsupported;
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
+use skiff_types::compose::FALL_BACK_TO_UNREADY;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -96,6 +97,8 @@ fn service(context: &Context<'_>, name: &str, place: &Place, ports: Value) -> Va
     spec["ports"] = ports.clone();
     let mut service =
         context.object("Service", &dns_label(&format!("{name}-{suffix}")), Some(name), json!({"spec": spec}));
+    // Docker publishes a port whatever the container's health.
+    service["metadata"]["annotations"][FALL_BACK_TO_UNREADY] = "true".into();
 
     let loopback = match place {
         Place::AllNodes => "127.0.0.1".to_owned(),

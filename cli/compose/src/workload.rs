@@ -4,7 +4,7 @@ use crate::container::pairs;
 use crate::fields::Fields;
 use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
-use crate::{colocation, kept_files, unsupported};
+use crate::{colocation, hosts, kept_files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
@@ -147,12 +147,16 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         draft.guests.insert(0, container);
     }
     draft.pod["containers"] = json!(draft.guests);
+    hosts::apply(context, draft);
     kept_files::annotate(context, draft);
     let own_hash = colocation::apply(context, draft)?;
     spec["template"] = json!({"metadata": draft.metadata.take(), "spec": draft.pod.take()});
 
     let mut workload = context.object(kind, &name, Some(&name), json!({"spec": spec}));
     workload["metadata"]["annotations"][colocation::OWN_HASH] = own_hash.into();
+    for (key, items) in &draft.workload_annotations {
+        workload["metadata"]["annotations"][*key] = items.join(",").into();
+    }
     if draft.service.rolls_back && context.settings.prints_manifests && kind != "Job" {
         workload["metadata"]["annotations"][ROLLBACK_ON_FAILURE] = "true".into();
     }

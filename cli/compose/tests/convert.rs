@@ -647,6 +647,7 @@ fn host_names_reach_the_pod() {
         ("", None, None),
         ("hostname: mail.example.org", Some("mail.example.org"), Some("mail.example.org,mail,a")),
         ("hostname: mail, domainname: example.org", None, Some("mail.example.org,mail,a")),
+        ("hostname: mail.org, domainname: org", Some("mail.org"), Some("mail.org,mail.org.org,mail,a")),
         ("container_name: live-dev.base_live", None, Some("a,live-dev.base_live")),
     ] {
         let conversion = service(keys).unwrap();

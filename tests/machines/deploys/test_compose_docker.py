@@ -1,7 +1,8 @@
 """Seeded sequences of edits and commands, run against both Skiff and Docker Compose.
 
-After each step, both must have succeeded, and agree on what runs, the files of each service and of the host, and
-what is reachable. Then each service writes to each of its mounts, so that the next step has data to lose.
+After each step, both must have succeeded, and agree on what runs, the files of each service and of the host, host
+names, what is reachable by which name and address, and the logs. Then each service writes to each of its mounts and to
+its log, so that the next step has data to lose.
 
 SKIFF_COMPOSE_SEEDS=FIRST-LAST selects other sequences, and SKIFF_COMPOSE_STEPS makes them longer.
 """
@@ -13,6 +14,7 @@ import http.client
 import json
 import os
 import random
+import re
 import signal
 import stat
 import tarfile
@@ -20,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import IMAGE, ROOT, _add, http_get, network_of, run, wait_until, write_image
+from harness.bench import BUSYBOX, IMAGE, ROOT, _add, http_get, network_of, run, wait_until, write_image
 from harness.compose_hosts import NEEDS_DOCKER, Docker, Skiff, has_docker, server
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("SKIFF_COMPOSE_SEEDS", "0-99").split("-"))
@@ -30,8 +32,11 @@ CONCURRENT_SEQUENCES = 4
 # The accepted differences, each with the words that list it in the manual.
 DIFFERENCES = {
     "mode of an empty volume": "A new volume at a path that the image lacks has mode 0777",
-    "a copy is stale": "A service sees a change to a read-only `./file` only after `up` or `restart`",
+    "a copy is stale": "A service sees a change to a read-only `./file` only after `up`, `restart` or `start`",
     "an edit keeps the container": "An edit that leaves the pod the same, such as one of `ports`, keeps the container",
+    "an address lasts longer": "A service keeps its address until `down`",
+    "another source address": "A service does not connect from the address that its name resolves to",
+    "logs last longer": "`logs` also shows the containers that an edit or `down` has replaced",
 }
 
 # These images have files in /m/a and /m/db, and declare the latter as a VOLUME.
@@ -44,6 +49,10 @@ HOST_FILES = ["data/rows", "data/sub/rows", "conf/site", "app.ini"]
 # A file in the container itself, which shows whether a step has replaced the container.
 SCRATCH = "tmp/scratch"
 ONE_SHOT = "init"
+# The ways to name a service, of which each has a few.
+NAMINGS = ["hostname", "full-hostname", "domainname", "container_name", "aliases", "ipv4_address", "extra_hosts"]
+# Each machine serves a page here, for `host-gateway`.
+HOST_PORT = 9999
 
 # Sequences of one service that few seeds reach. `deploy IMAGE MOUNT...` rewrites the file and runs `up`.
 SCRIPTS = {
@@ -61,6 +70,8 @@ SCRIPTS = {
     "unused-volume": "deploy db:1 one:/m/a; deploy db:1; down -v; deploy db:1 one:/m/a",
     "repeated-restarts": "deploy db:1; crash; restart; up; restart; restart; crash; start",
     "exec-at-once": "deploy db:1 one:/m/a; down; up_and_exec db:1; up_and_exec db:2",
+    "names": "name hostname domainname aliases; name full-hostname container_name; restart; name domainname; name",
+    "addresses": "name ipv4_address; name ipv4_address extra_hosts; stop; start; crash; up; down; name extra_hosts",
 }
 
 
@@ -113,11 +124,28 @@ def answer(pid, address, port):
             return None
 
 
+def inside(pid, *command):
+    """The output of a busybox command in a container."""
+    namespaces = ["nsenter", "-t", pid, "-m", "-n", "-u", "-r"]
+    return run("timeout", 3, *namespaces, "/bin/busybox", *command, check=False).stdout.strip()
+
+
+def fetch(pid, host, port=8080):
+    return inside(pid, "wget", "-qO-", f"http://{host}:{port}")
+
+
+def resolve(pid, name):
+    """The address that a name resolves to in a container. Nothing has to listen there."""
+    found = re.search(r"^PING \S+ \((.*?)\)", inside(pid, "ping", "-c1", "-W1", name))
+    return found and found[1]
+
+
 class File:
     """A Compose file, and the edits that a user makes to it."""
 
-    def __init__(self, project, generator, ports):
+    def __init__(self, project, generator, ports, subnet):
         self.project = project
+        self.subnet = subnet
         self.random = generator
         self.unused_ports = list(ports)
         self.ports = []
@@ -133,13 +161,42 @@ class File:
     def text(self):
         services = {}
         for name, keys in self.services.items():
-            services[name] = server(self.project, name, **{**keys, "volumes": list(keys["volumes"].values())})
+            keys = {**keys, "volumes": list(keys["volumes"].values()), **self.naming(name)}
+            services[name] = server(self.project, name, **keys)
 
         if self.one_shot:
             next(iter(services.values()))["depends_on"] = {ONE_SHOT: {"condition": "service_completed_successfully"}}
             command = ["sh", "-c", "echo -n x >>/out/runs"]
             services[ONE_SHOT] = {"image": IMAGE, "command": command, "volumes": [f"{self.one_shot}:/out"]}
-        return json.dumps({"services": services, "volumes": dict.fromkeys(VOLUMES)})
+
+        addresses = {"subnet": f"{self.subnet}.0/24", "ip_range": f"{self.subnet}.128/25"}
+        networks = {"default": {"ipam": {"config": [addresses]}}}
+        return json.dumps({"services": services, "volumes": dict.fromkeys(VOLUMES), "networks": networks})
+
+    def naming(self, name):
+        """The keys for a service's `x-namings`."""
+        keys = {
+            "hostname": {"hostname": f"{name}-host"},
+            "full-hostname": {"hostname": f"{name}-mail.example.org"},
+            "domainname": {"domainname": "example.net"},
+            "container_name": {"container_name": f"{self.project}.{name}_1"},
+            "extra_hosts": {"extra_hosts": ["fixed.example:192.0.2.7", "host.docker.internal:host-gateway"]},
+        }
+        network = {
+            "aliases": [f"{name}_alias", f"{name}.example.com"],
+            "ipv4_address": f"{self.subnet}.{10 + int(name.removeprefix('app') or 0)}",
+        }
+
+        chosen = self.services[name].get("x-namings", [])
+        found = {key: value for naming in chosen for key, value in keys.get(naming, {}).items()}
+        return {**found, "networks": {"default": {key: network[key] for key in chosen if key in network}}}
+
+    def hosts(self, name):
+        """The names and the fixed address at which others reach a service."""
+        keys = self.naming(name)
+        network = keys["networks"]["default"]
+        further = [keys.get("hostname"), keys.get("container_name"), network.get("ipv4_address")]
+        return [name, *network.get("aliases", []), *filter(None, further)]
 
     def edit(self):
         """Makes one edit, and returns its kind."""
@@ -155,6 +212,7 @@ class File:
             "rename": lambda: self.services.update({self.new_name(): self.services.pop(name)}),
             "services": lambda: self.services.pop(name) if len(self.services) > 1 else self.add_service(),
             "one-shot": self.toggle_one_shot,
+            "names": lambda: self.change_names(service),
         }
         kind = self.random.choice([*edits, "mount"])
         edits[kind]()
@@ -170,9 +228,13 @@ class File:
             service["restart"] = policy
 
         self.change_image(service)
+        self.change_names(service)
         self.publish(service)
         for _ in range(self.random.randint(1, 3)):
             self.mount(service)
+
+    def change_names(self, service):
+        service["x-namings"] = self.random.sample(NAMINGS, self.random.randint(0, 3))
 
     def change_image(self, service):
         service["image"] = self.random.choice(
@@ -207,7 +269,7 @@ class Sequence:
         self.project = f"seed{seed}"
         self.random = random.Random(seed)
         first_port = 10000 + seed % 1000 * 10
-        self.file = File(self.project, self.random, range(first_port, first_port + 10))
+        self.file = File(self.project, self.random, range(first_port, first_port + 10), f"10.201.{seed % 250}")
         self.history = []
         self.counts = collections.Counter()
         self.deployed = False
@@ -217,6 +279,8 @@ class Sequence:
         self.copies = {}
         self.refreshed = []
         self.last_edit = None
+        # By host and service: the address that another service has first resolved.
+        self.resolved = {host: {} for host in self.hosts}
 
     def run(self):
         try:
@@ -254,6 +318,7 @@ class Sequence:
         self.refreshed = []
         action(*arguments)
         self.compare()
+        self.compare_logs()
 
         written = self.both(self.write_everywhere)
         assert written[0] == written[1], f"writable in Skiff: {written[0]}; in Docker: {written[1]}"
@@ -297,6 +362,8 @@ class Sequence:
     def down(self, *flags):
         self.compose("down", *flags)
         self.deployed = False
+        for addresses in self.resolved.values():
+            addresses.clear()
 
     def down_with_volumes(self):
         self.down("-v")
@@ -347,6 +414,7 @@ class Sequence:
             for path in [*paths, *mounted & {FILE_TARGET}, f"/{SCRATCH}"]:
                 if append(f"/proc/{pid}/root{path}", f"{name}@{len(self.history)};"):
                     written.append(f"{name}:{path}")
+            append(f"/proc/{pid}/fd/1", f"{name}@{len(self.history)}\n")
         return written
 
     def observe(self, host):
@@ -361,26 +429,48 @@ class Sequence:
             seen[f"{name}:/{SCRATCH}"] = (root / SCRATCH).read_text() if (root / SCRATCH).exists() else None
             variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
             seen[f"{name} environment"] = [variable for variable in variables if variable.startswith("EDIT=")]
-            for peer, _ in servers:
-                fetch = [
-                    "timeout",
-                    3,
-                    "nsenter",
-                    "-t",
-                    pid,
-                    "-m",
-                    "-n",
-                    "-r",
-                    "/bin/wget",
-                    "-qO-",
-                    f"http://{peer}:8080",
-                ]
-                seen[f"{name} to {peer}"] = run(*fetch, check=False).stdout.strip()
+            if name in self.file.services:
+                seen |= self.observe_names(host, name, pid, servers)
 
         for port in self.file.ports:
             seen[f"port {port} on loopback"] = answer(host.machine.pid, "127.0.0.1", port)
             seen[f"port {port} from outside"] = answer(host.machine.bench.pid, host.machine.address, port)
         return seen
+
+    def observe_names(self, host, name, pid, servers):
+        seen = {}
+        keys = self.file.naming(name)
+        if "hostname" in keys:
+            seen[f"{name} hostname"] = (inside(pid, "hostname"), inside(pid, "hostname", "-f"))
+        elif "domainname" in keys:
+            seen[f"{name} domain"] = inside(pid, "hostname", "-d")
+        if "extra_hosts" in keys:
+            seen[f"{name} extra host"] = resolve(pid, "fixed.example")
+            seen[f"{name} to its host"] = fetch(pid, "host.docker.internal", HOST_PORT)
+
+        for peer, peer_pid in servers:
+            for target in self.file.hosts(peer) if peer in self.file.services else [peer]:
+                seen[f"{name} to {target}"] = fetch(pid, target)
+
+            address = resolve(pid, peer)
+            seen[f"{name} source:{peer}"] = f" {address}/" in inside(peer_pid, "ip", "address")
+            if address and peer != name:
+                first = self.resolved[host].setdefault(peer, address)
+                seen[f"{name} first address:{peer}"] = fetch(pid, first) == peer
+        return seen
+
+    def compare_logs(self):
+        """Skiff has Docker's lines, in their order."""
+
+        def agree(name):
+            logs = self.both(lambda host: host.compose(self.project, "logs", "--no-log-prefix", name).stdout)
+            ours, theirs = (re.findall(rf"^{name}@\d+$", log, re.MULTILINE) for log in logs)
+            return ours[len(ours) - len(theirs) :] == theirs and [ours, theirs]
+
+        for name in self.running:
+            ours, theirs = wait_until(f"the logs of {name} agree", lambda name=name: agree(name), pause=0.3)
+            if ours != theirs:
+                self.accept("logs last longer")
 
     def compare(self):
         """Waits until both have settled in the same state."""
@@ -417,8 +507,14 @@ class Sequence:
         return files(self.skiff.folder(self.project))["app.ini"]
 
     def known_difference(self, key, ours, theirs):
+        if " first address:" in key and (ours, theirs) == (True, False):
+            return "an address lasts longer"
+        # A service's own name leads to its own address.
+        if (pair := re.fullmatch(r"(\S+) source:(\S+)", key)) and pair[1] != pair[2] and ours is False:
+            return "another source address"
+
         name, _, path = key.partition(":/")
-        if path == SCRATCH and theirs is None and self.last_edit in ("port", "mount", "unmount"):
+        if path == SCRATCH and theirs is None and self.last_edit in ("port", "mount", "unmount", "names"):
             return "an edit keeps the container"
         if f"/{path}" in FOLDER_TARGETS and (ours, theirs) == ("drwxrwxrwx 0:0 ", "drwxr-xr-x 0:0 "):
             return "mode of an empty volume"
@@ -432,6 +528,7 @@ class Script(Sequence):
     def __init__(self, name, *hosts):
         super().__init__(list(SCRIPTS).index(name), *hosts)
         self.project = self.file.project = name
+        self.file.subnet = self.file.subnet.replace("10.201.", "10.202.")
         self.file.ports = []
         self.file.one_shot = None
 
@@ -442,6 +539,14 @@ class Script(Sequence):
     def deploy(self, image, *mounts):
         self.file.services = {"app": {"image": image, "volumes": dict(enumerate(mounts))}}
         self.last_edit = "mount"
+        self.save()
+        self.up()
+
+    def name(self, *namings):
+        """Deploys a service with these names, and a client."""
+        self.file.services = {name: {"image": IMAGE, "volumes": {}} for name in ("app1", "app2")}
+        self.file.services["app1"]["x-namings"] = namings
+        self.last_edit = "names"
         self.save()
         self.up()
 
@@ -468,6 +573,9 @@ def outcomes(module_bench, request):
     if not has_docker():
         pytest.fail(NEEDS_DOCKER, pytrace=False)
     hosts = Skiff(module_bench), Docker(module_bench)
+    for host in hosts:
+        host.write("host", "index.html", "the host")
+        host.machine.spawn(BUSYBOX, "httpd", "-f", "-p", HOST_PORT, "-h", host.folder("host"))
     for name in VOLUME_IMAGES:
         archive = volume_image(module_bench, name)
         for host in hosts:

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use skiff_compose::{HOSTNAME, Place, Settings, copies, lacks_purpose};
 use skiff_json::{Value, json};
 use skiff_network::Cidr;
+use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::meta;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
@@ -93,6 +94,21 @@ impl Survey {
     pub fn find(&self, object: &Value) -> Option<&Value> {
         let name = describe(object);
         self.live.iter().chain(&self.claims).find(|live| describe(live) == name)
+    }
+
+    /// Nodes of an earlier version ignore the annotations for names and addresses.
+    pub fn warn_of_earlier_nodes(&self) {
+        let has_registered = |node: &&Value| !meta::str_at(node, &["status", "nodeInfo", "bootID"]).is_empty();
+        let mut nodes = self.nodes.iter().filter(has_registered);
+
+        if let Some(node) = nodes.find(|node| meta::annotation(node, COMPOSE_NAMES).is_none()) {
+            eprintln!(
+                "warning: the node {} runs an earlier release, so for its pods a service's address changes with each \
+                 update, and names with dots, ipv4_address, dns, domainname, host-gateway and the names on another \
+                 project's network do not work; upgrade every node",
+                meta::name(node)
+            );
+        }
     }
 
     /// The node that this machine is. A workstation may have the name of a node, but not its boot ID.

@@ -4,7 +4,7 @@ use crate::commands::compose::containers::specs;
 use crate::commands::compose::objects::{is_workload, kind, service, template};
 use serde::{Deserialize, Serialize};
 use skiff_compose::pins::without_digest;
-use skiff_compose::{HASH_ANNOTATION, copies, hash};
+use skiff_compose::{HASH_ANNOTATION, addresses, copies, hash};
 use skiff_json::{Value, json};
 use skiff_types::compose::{IMAGE_IDS, KEEP_FILES, value_of};
 use skiff_types::meta;
@@ -63,6 +63,7 @@ fn summarize_service(workload: &Value, objects: &[Value]) -> Service {
     let (files, mut network): (Vec<_>, Vec<_>) = parts.partition(|part| copies::is_copy(part));
     // This annotation follows the pod's settings.
     network.retain(|part| meta::annotation(part, KEEP_FILES).is_none());
+    network.retain(|part| !addresses::is_implied(part));
 
     let hash_all = |parts: Vec<&Value>| {
         let entries = parts.into_iter().map(|part| (kind(part), copies::base_name(part), content_hash(part)));
