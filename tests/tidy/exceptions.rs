@@ -60,6 +60,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/compose/config.rs", &["services", "profiles"]),
     // An image's configuration.
     ("cli/src/commands/compose/images.rs", &["Id", "Volumes", "rootfs"]),
+    ("cli/src/commands/compose/releases/mod.rs", &["Id"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/components/openapi/", &[]),

@@ -34,6 +34,7 @@ mod refresh;
 mod releases;
 mod removal;
 mod rm;
+mod rollback;
 mod run;
 mod sites;
 mod stale;
@@ -63,7 +64,7 @@ enum Command {
     Up(up::UpArgs),
     Down(down::DownArgs),
     History(releases::list::HistoryArgs),
-    Rollback(releases::rollback::RollbackArgs),
+    Rollback(rollback::RollbackArgs),
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
     Exec(exec::ExecArgs),
@@ -107,7 +108,7 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::History(args) => releases::list::run(&project.connect()?, &args).await?,
         Command::Rollback(args) => {
             let objects = &project.connect()?;
-            then_unlock(objects, releases::rollback::run(objects, &project, args)).await?;
+            then_unlock(objects, rollback::run(objects, &project, args)).await?;
         }
         Command::Ps(args) => ps::run(&project.connect()?, &args).await?,
         Command::Logs(mut args) => {

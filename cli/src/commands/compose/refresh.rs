@@ -1,4 +1,4 @@
-//! Updates the copies of mounted files before `restart` and `start`, because Docker's containers would see the originals.
+//! Updates the copies of mounted files before `restart` and `start`, because Docker's containers see the originals.
 
 use super::author;
 use super::containers::specs;

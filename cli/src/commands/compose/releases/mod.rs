@@ -7,24 +7,23 @@
 //!
 //! A release is stored before its first object is applied, so an interrupted deployment is in the history too.
 
-mod archive;
+pub mod archive;
 mod history;
 pub mod list;
-mod restore;
-pub mod rollback;
 pub mod snapshot;
 mod summary;
 
 use super::images::cluster_images;
 use super::objects::{Objects, if_permitted, is_one_off, is_workload, service};
 use anyhow::Context as _;
-pub use history::{Cause, Outcome};
-use history::{History, Release};
+use history::History;
+pub use history::{Cause, Outcome, Release};
 use skiff_compose::Record;
 use skiff_compose::pins::{DIGEST, add_digests, without_digest};
 use skiff_json::{Value, json};
 use skiff_types::meta;
-use summary::{Image, content_hash, summarize};
+pub use summary::content_hash;
+use summary::{Image, summarize};
 
 const KEY: &str = "history.json";
 
@@ -96,6 +95,10 @@ impl Releases {
             releases.add(objects, release, &content).await?;
         }
         Ok(releases)
+    }
+
+    pub fn rollback_target(&self, number: Option<u32>) -> anyhow::Result<&Release> {
+        self.history.rollback_target(number)
     }
 
     /// Gives the images that an earlier version of Skiff has put in the record the digests with which they run.

@@ -1,9 +1,9 @@
 //! Decides how a rollback treats Jobs and data, so that it changes the code of a project and nothing else.
 
-use super::summary::content_hash;
 use crate::commands::compose::containers::specs;
 use crate::commands::compose::lifecycle::dependencies;
 use crate::commands::compose::objects::{claims_of, is_stopped, kind, service, template};
+use crate::commands::compose::releases::content_hash;
 use crate::commands::compose::state::{has_completed, is_finished};
 use skiff_compose::{Condition, HOSTNAME, Record};
 use skiff_json::Value;

@@ -1,18 +1,19 @@
 //! `skiff compose rollback`: applies the objects of an earlier release again, as a new release.
 
-use super::history::{Cause, Release};
-use super::restore::{Treatment, data_problems, treatment};
-use super::{Releases, archive, snapshot};
-use crate::commands::compose::containers::specs;
-use crate::commands::compose::deployment::{ChangeArgs, Deployment, Rollout};
-use crate::commands::compose::objects::{Objects, is_workload, service, template};
-use crate::commands::compose::plan::{Plan, lines};
-use crate::commands::compose::project::ProjectArgs;
-use crate::commands::compose::stale::Scope;
-use crate::commands::compose::state::WaitArgs;
-use crate::commands::compose::survey::Survey;
-use crate::commands::compose::{author, images, lifecycle, previous_nodes, ps};
+mod decide;
+
+use super::containers::specs;
+use super::deployment::{ChangeArgs, Deployment, Rollout};
+use super::objects::{Objects, is_workload, service, template};
+use super::plan::{Plan, lines};
+use super::project::ProjectArgs;
+use super::releases::{Cause, Release, Releases, archive, snapshot};
+use super::stale::Scope;
+use super::state::WaitArgs;
+use super::survey::Survey;
+use super::{author, images, lifecycle, previous_nodes, ps};
 use anyhow::{Context as _, ensure};
+use decide::{Treatment, data_problems, treatment};
 use skiff_compose::{Conversion, Service, addresses, copies, pins};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
@@ -44,7 +45,7 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: RollbackArgs) -
     let survey = Survey::load(objects).await?;
     project.ensure_is_deployed_project(objects, &survey).await?;
     let releases = Releases::load_and_adopt(objects, &survey.live).await?;
-    let target = releases.history.rollback_target(args.release)?.clone();
+    let target = releases.rollback_target(args.release)?.clone();
 
     let mut content = archive::read(objects, &target).await?;
     addresses::keep_in(&mut content, &snapshot::collect(&[], &survey.live, &[]));
