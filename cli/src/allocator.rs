@@ -4,10 +4,9 @@
 //! faster than the C library. But it packs medium blocks into spans of up to 4 MiB, and one live block keeps its whole
 //! span in memory. Measurements: `docs/decisions/0024-mimalloc.md`.
 
+use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
-
-use mimalloc::MiMalloc;
 
 /// The sizes that go to the C library, which can release each free page.
 const MEDIUM_BYTES: RangeInclusive<usize> = (8 << 10) + 1..=512 << 10;

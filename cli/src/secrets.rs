@@ -79,9 +79,9 @@ mod tests {
             ("agent --server a:1 --token Kx", Some(("agent --server a:1", "SKIFF_TOKEN:Kx"))),
             ("agent --token=Kx --server a:1", Some(("agent --server a:1", "SKIFF_TOKEN:Kx"))),
             (
-            "server --bootstrap-token a --bootstrap-token=b --token c",
-            Some(("server", "SKIFF_BOOTSTRAP_TOKENS:a,b SKIFF_TOKEN:c")),
-        ),
+                "server --bootstrap-token a --bootstrap-token=b --token c",
+                Some(("server", "SKIFF_BOOTSTRAP_TOKENS:a,b SKIFF_TOKEN:c")),
+            ),
             ("server --token-auth-file f", None),
             ("install agent --token Kx", Some(("install agent", "SKIFF_TOKEN:Kx"))),
             ("agent --token", None),

@@ -3,6 +3,10 @@
 //! A running container may have the volume mounted and replace any entry with a link. So entries are only ever created
 //! exclusively below an open directory, and changed through their descriptors.
 
+use crate::sys::{self, fd_path, open_in_root};
+use nix::fcntl::OFlag;
+use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::unistd::{Whence, lseek};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::{self, File, FileTimes, Metadata};
@@ -10,12 +14,6 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
-
-use nix::fcntl::OFlag;
-use nix::sys::stat::{Mode, SFlag, mknod};
-use nix::unistd::{Whence, lseek};
-
-use crate::sys::{self, fd_path, open_in_root};
 
 /// The kernel's limit for an attribute's value, and for a file's list of names.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;

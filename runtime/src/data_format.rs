@@ -3,11 +3,10 @@
 //! Formats 1 and 2 predate the file. Format 2 reads everything that format 1 wrote, so a directory without the file is
 //! upgraded by adding it. Raise [`CURRENT`] with any change that an earlier release would misread.
 
+use crate::error::{Context, Error, Result, on};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-
-use crate::error::{Context, Error, Result, on};
 
 /// The format that this release writes, and the newest that it reads.
 pub const CURRENT: u32 = 2;

@@ -4,6 +4,13 @@
 //! path of the root file system. The runtime's owner runs the hooks of the host's namespaces, and the container's first
 //! process runs the others, so the helper never waits for one.
 
+use crate::profile::SeccompProfile;
+use crate::spec::{ContainerSpec, DEFAULT_PATH, Hook, HookStage, Mount};
+use crate::wire::ROOT_DIR;
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::signal::{SigSet, Signal, killpg};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
@@ -11,15 +18,6 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
-
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::signal::{SigSet, Signal, killpg};
-use nix::unistd::Pid;
-use serde_json::{Value, json};
-
-use crate::profile::SeccompProfile;
-use crate::spec::{ContainerSpec, DEFAULT_PATH, Hook, HookStage, Mount};
-use crate::wire::ROOT_DIR;
 
 /// In the directory of a container with hooks, until its last hook has run.
 pub const BUNDLE_FILE: &str = "config.json";

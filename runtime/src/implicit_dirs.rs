@@ -5,6 +5,8 @@
 //! layer is shared by images with different lower layers, so unpacking only marks such directories, and each mount
 //! corrects them in its upper directory.
 
+use crate::sys;
+use nix::fcntl::OFlag;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, OsStr};
 use std::fs::{self, File, Metadata};
@@ -12,10 +14,6 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
-
-use nix::fcntl::OFlag;
-
-use crate::sys;
 
 /// Overlayfs hides attributes with this prefix, and unpacking drops any from an archive.
 const MARK: &CStr = c"trusted.overlay.skiff_implicit";

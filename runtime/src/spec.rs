@@ -4,11 +4,9 @@
 //! These types are independent of Kubernetes; the caller translates. Paths are absolute, and times are milliseconds
 //! since the Unix epoch unless a name indicates otherwise.
 
-use std::path::PathBuf;
-
-use serde::{Deserialize, Serialize};
-
 use crate::profile::SeccompProfile;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
 
 /// The `PATH` of a program whose environment sets none.
 pub(crate) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -1,5 +1,7 @@
 //! System calls and kernel files that nix does not wrap, and path resolution confined to a root.
 
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
@@ -7,9 +9,6 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitStatus;
-
-use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
 
 /// Turns a system call's -1 into its errno.
 pub fn check(result: libc::c_long) -> io::Result<libc::c_long> {

@@ -3,16 +3,14 @@
 //! A pod leaves about twenty directories, and freeing one can wait for the disk, as on ext4 with `discard`. Renaming
 //! takes a whole tree away at once. The backlog is bounded: when it is full, the caller deletes its tree itself.
 
+use crate::{private, sys};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
-
-use crate::{private, sys};
 
 /// The number of trees that may wait for deletion.
 const BACKLOG_MAX: u32 = 64;

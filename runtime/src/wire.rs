@@ -4,13 +4,11 @@
 //! A connection carries one request. The response is one [`Reply`]; `Watch` and `Exec` send several. Container input
 //! and output flow through the passed descriptors, never through messages, which avoids a copy.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-
+use crate::spec::{ContainerSpec, ExecSpec, PodState};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-use crate::spec::{ContainerSpec, ExecSpec, PodState};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 /// Maximum frame size, far larger than any container's environment.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;

@@ -1,6 +1,10 @@
 //! Device manager: tracks the devices that each plugin advertises and allocates them to containers.
 
 use crate::error::DeviceError;
+use crate::ledger::{DeviceAssignment, DeviceOwner, Ledger};
+use crate::pb::{Allocation, Device};
+use crate::plugin::Plugin;
+use crate::registration;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,14 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
 use tokio::net::UnixListener;
 use tokio::sync::watch;
-
-use crate::ledger::{DeviceAssignment, DeviceOwner, Ledger};
-use crate::pb::{Allocation, Device};
-use crate::plugin::Plugin;
-use crate::registration;
 
 /// Maximum lifetime of a registration connection.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);

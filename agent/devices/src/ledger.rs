@@ -1,13 +1,11 @@
 //! Persistent record of which device plugin devices are assigned to which containers. Containers that run concurrently
 //! never share a device, regardless of plugin preferences.
 
+use crate::pb::Allocation;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
-
-use serde::{Deserialize, Serialize};
-
-use crate::pb::Allocation;
 
 /// Identifies a container across restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,15 +1,13 @@
 //! gRPC client for a device plugin. Plugins are untrusted: every call has a timeout, and responses may be incomplete.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::time::Duration;
-
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status, Streaming};
-
 use crate::ledger::Candidates;
 use crate::pb::device_plugin_client::DevicePluginClient;
 use crate::pb::{Allocation, Choice, Choices, DeviceList, Empty, Ids, IdsOfContainers, Options};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status, Streaming};
 
 /// Per-call timeout, equal to the documented limit for `PreStartContainer`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);

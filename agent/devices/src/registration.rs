@@ -3,14 +3,12 @@
 //! Plugins send the socket path as `:authority`, which the HTTP/2 library rejects as an invalid host name. With a
 //! single method to serve, headers need not be parsed.
 
+use crate::pb::RegisterRequest;
+use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
-
-use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-
-use crate::pb::RegisterRequest;
 
 const PREFACE_BYTES: usize = 24;
 /// Limit per connection: the initial flow-control window, which is never increased. A request is about 100 bytes.

@@ -1,10 +1,9 @@
 //! DNS query handling: builds a response from the zone, or decides to forward upstream.
 
+use crate::zone::{Lookup, TTL_S, Zone};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::CNAME;
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-
-use crate::zone::{Lookup, TTL_S, Zone};
 
 /// The largest UDP response that avoids fragmentation on all paths (DNS flag day 2020).
 pub const UDP_BYTES_MAX: u16 = 1232;

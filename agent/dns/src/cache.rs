@@ -1,10 +1,9 @@
 //! Cache of upstream DNS responses. Pure: the current time is an argument.
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
-
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 /// Upper bound on the TTL, because external names change and node caches cannot be flushed.
 const TTL_MAX_S: u32 = 30;

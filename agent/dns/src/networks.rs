@@ -4,11 +4,10 @@
 //! Any namespace can claim a shared network, so only single labels cross one. A name with dots could shadow a public
 //! one, and resolves in another namespace only if that namespace has a Service that joins it with the name's.
 
-use std::sync::Arc;
-
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use skiff_types::compose::{ADDRESSES, FULL_NAME, JOINED_WITH, NETWORKS, OWN_NETWORKS, RESOLVERS};
+use std::sync::Arc;
 
 /// Bounds each list of a Service, and the joins of a namespace that one query follows.
 const ITEMS_MAX: usize = 32;

@@ -1,20 +1,18 @@
 //! Forwarding resolver for external names: selects upstreams by domain, prefers healthy ones and detects forwarding
 //! loops.
 
+use crate::answer::UDP_BYTES_MAX;
+use crate::cache::{Cache, Question};
+use crate::service::fqdn;
+use crate::upstream;
+use hickory_proto::op::{Edns, Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use hickory_proto::op::{Edns, Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
 use tokio::sync::Semaphore;
-
-use crate::answer::UDP_BYTES_MAX;
-use crate::cache::{Cache, Question};
-use crate::service::fqdn;
-use crate::upstream;
 
 skiff_types::message_error! {
     /// A value of `--dns-upstream` that cannot be parsed.

@@ -1,11 +1,9 @@
 //! Cache of encoded zone responses. Pods repeat the same few queries, and parsing and encoding cost more than sending.
 
+use crate::zone::Zone;
+use hickory_proto::op::Message;
 use std::collections::HashMap;
 use std::sync::Arc;
-
-use hickory_proto::op::Message;
-
-use crate::zone::Zone;
 
 /// These two limits bound the cache at one megabyte.
 const ENTRIES_MAX: usize = 2048;

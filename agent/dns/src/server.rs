@@ -1,19 +1,6 @@
 //! DNS server for UDP and TCP. Zone queries are served inline and only forwarded queries spawn tasks. Forwards and TCP
 //! connections are limited.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-
-use anyhow::{Context, Result};
-use hickory_proto::op::{Message, ResponseCode};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
-
 use crate::answer::{self, Reply};
 use crate::cache::Question;
 use crate::datagrams::{self, RecvBatch};
@@ -22,8 +9,19 @@ use crate::response_cache::ResponseCache;
 use crate::service::DNS_PORT;
 use crate::upstream;
 use crate::zone::Zone;
+use anyhow::{Context, Result};
+use hickory_proto::op::{Message, ResponseCode};
 use skiff_daemon::limiter::Limiter;
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
 /// Maximum concurrent upstream queries. Further queries fail immediately instead of waiting.
 const FORWARDS_MAX: usize = 512;

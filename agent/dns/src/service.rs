@@ -2,14 +2,13 @@
 //!
 //! Endpoints and ports are stored as two lists. Their product, the SRV records, is built per query and never stored.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::Arc;
-
 use hickory_proto::rr::rdata::{CNAME, SRV};
 use hickory_proto::rr::{Name, RData, RecordType};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 pub const DNS_PORT: u16 = 53;
 /// Records of one type in a response. No more fit into the 65,535 bytes of a DNS message.

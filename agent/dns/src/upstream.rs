@@ -1,11 +1,10 @@
 //! Upstream DNS client, and discovery of the host's resolvers.
 
+use hickory_proto::op::{Message, MessageType};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
-
-use hickory_proto::op::{Message, MessageType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;

@@ -2,18 +2,16 @@
 //!
 //! Clones share unchanged data, so updating a Service costs only that Service's records.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::Arc;
-
+use crate::networks::Networks;
+use crate::service::{RECORDS_MAX, ServiceNames, fqdn, undashed};
 use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, TXT};
 use hickory_proto::rr::{Name, RData, RecordType};
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-
-use crate::networks::Networks;
-use crate::service::{RECORDS_MAX, ServiceNames, fqdn, undashed};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Record TTL in seconds. The specification recommends a short one because endpoints change.
 pub const TTL_S: u32 = 5;

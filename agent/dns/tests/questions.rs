@@ -1,16 +1,15 @@
 //! DNS server tests over loopback sockets, with and without an upstream.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
-use std::sync::Arc;
-use std::time::Duration;
-
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use skiff_dns::{Server, Zone};
 use skiff_test_support::{require_program, until, with_stopped_clock};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;

@@ -1,10 +1,5 @@
 //! Ingress proxy tests against mock pods that are unreachable, close keep-alive connections or never respond.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -12,6 +7,10 @@ use k8s_openapi::api::networking::v1::Ingress;
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use skiff_json::{Value, json};
 use skiff_test_support::soon;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;

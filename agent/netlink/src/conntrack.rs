@@ -1,12 +1,11 @@
 //! Finds and deletes conntrack entries, so that a client whose endpoint was removed reaches another one with its next
 //! packet.
 
-use std::net::IpAddr;
-
 use crate::Result;
 use crate::nft::Family;
 use crate::socket::Socket;
 use crate::wire::{self, Message};
+use std::net::IpAddr;
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
 const GET: u16 = 1;

@@ -1,10 +1,9 @@
 //! Lists listening TCP sockets (sock_diag(7)). Unlike `/proc/net/tcp`, that does not walk the kernel's table of
 //! connections, which takes milliseconds even if it is empty.
 
-use std::net::{IpAddr, SocketAddr};
-
 use crate::socket::{Result, Socket};
 use crate::wire::Message;
+use std::net::{IpAddr, SocketAddr};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const TCP_LISTEN: u32 = 10;

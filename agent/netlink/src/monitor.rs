@@ -2,16 +2,14 @@
 //!
 //! The kernel either delivers every notification or reports an overrun, so if there is neither, nothing changed.
 
-use std::collections::BTreeSet;
-use std::os::fd::AsFd as _;
-use std::time::Duration;
-
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
 use crate::Result;
 use crate::nft::{DELSETELEM, NEWGEN, NEWSETELEM, Table};
 use crate::socket::Socket;
 use crate::wire::{self, Received};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::collections::BTreeSet;
+use std::os::fd::AsFd as _;
+use std::time::Duration;
 
 /// `enum rtnetlink_groups`: link, neighbour, IPv4 and IPv6 address, route and netconf.
 const ROUTE_GROUPS: [u32; 8] = [1, 3, 5, 7, 9, 11, 24, 25];

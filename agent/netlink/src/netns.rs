@@ -1,14 +1,12 @@
 //! Network namespace helpers. Work in another namespace runs on a dedicated thread, so the rest of the process is
 //! unaffected.
 
+use crate::{Error, Result};
+use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
-
-use nix::sched::{CloneFlags, setns, unshare};
-
-use crate::{Error, Result};
 
 /// Opens a namespace file such as `/proc/PID/ns/net`.
 pub fn open(path: &Path) -> Result<File> {

@@ -1,10 +1,9 @@
 //! Links, addresses, routes and neighbours of a network namespace (rtnetlink(7)).
 
-use std::net::IpAddr;
-use std::os::fd::{AsRawFd, BorrowedFd};
-
 use crate::wire::{self, Message};
 use crate::{Cidr, Result, socket::Socket};
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 
 const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;

@@ -1,15 +1,13 @@
 //! Netlink socket: requests, dumps and atomic netfilter batches.
 
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-
+use crate::wire::{self, HEADER, Message};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send, setsockopt, socket,
     sockopt,
 };
 use nix::sys::time::TimeVal;
-
-use crate::wire::{self, HEADER, Message};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Response timeout. An nftables commit waits for all readers, so tens of milliseconds are normal.
 const RESPONSE_TIMEOUT_S: i64 = 20;

@@ -1,10 +1,9 @@
 //! Configures the key and peers of a kernel WireGuard device through generic netlink (include/uapi/linux/wireguard.h).
 
-use std::net::SocketAddr;
-
 use crate::socket::Socket;
 use crate::wire::{self, Message};
 use crate::{Cidr, Result, octets};
+use std::net::SocketAddr;
 
 const VERSION: u8 = 1;
 const GET_DEVICE: u8 = 0;

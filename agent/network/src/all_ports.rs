@@ -4,15 +4,14 @@
 //! Such a Service may also have fixed addresses from a Compose file. Any project can choose the same ones, so they
 //! apply only to connections from the pods of its own project.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::sync::Arc;
-
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_types::compose::{ALL_PORTS, FIXED_IPS};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 const PROJECT_LABEL: &str = "compose.skiff.dev/project";
 

@@ -3,19 +3,17 @@
 //! The address is added to the uplink with a short lifetime, and the kernel responds for it. It expires if the agent
 //! dies but survives an agent restart.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
-use std::os::fd::AsRawFd;
-use std::time::Duration;
-
+use crate::peers::Uplink;
 use anyhow::{Context, Result, ensure};
 use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket,
     sockopt,
 };
 use skiff_netlink::route::{Address, Rt};
-
-use crate::peers::Uplink;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 /// How often [`crate::Network::announce`] must be called to renew the addresses.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

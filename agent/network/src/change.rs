@@ -1,17 +1,15 @@
 //! Computes the minimal nftables transaction from one compiled Service ruleset (`Program`) to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::config::Protocol;
+use crate::layout::{self, ALL_PORTS, ENDPOINTS, FIXED_IPS, HOST_PORTS, NODE_PORTS, REJECT_CHAIN, SERVICE_IPS};
+use crate::program::{Affinity, ChainRule, Element, Program};
+use crate::rules::Endpoint;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use skiff_netlink::nft::{Batch, Chain, Data, Expr, Family, Load, REG, REG_1, Verdict};
 use skiff_netlink::octets;
 use skiff_routing::service_limits::ENDPOINTS_WITHOUT_MAP;
-
-use crate::config::Protocol;
-use crate::layout::{self, ALL_PORTS, ENDPOINTS, FIXED_IPS, HOST_PORTS, NODE_PORTS, REJECT_CHAIN, SERVICE_IPS};
-use crate::program::{Affinity, ChainRule, Element, Program};
-use crate::rules::Endpoint;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MAPS: [&str; 6] = [ENDPOINTS, SERVICE_IPS, ALL_PORTS, FIXED_IPS, NODE_PORTS, HOST_PORTS];
 

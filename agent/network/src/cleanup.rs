@@ -2,12 +2,11 @@
 //!
 //! Everything is found by its mark (route protocol, device alias, table name), so the data directory may be gone.
 
+use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, policies};
 use anyhow::Result;
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::{Family, Nft};
 use skiff_netlink::route::Rt;
-
-use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, policies};
 
 /// Removes the node's devices, addresses, routes, tables and firewall rules from the calling thread's namespace.
 ///

@@ -1,10 +1,9 @@
 //! Configuration types for a node's network.
 
-use std::net::IpAddr;
-use std::path::PathBuf;
-
 use serde::{Deserialize, Serialize};
 use skiff_netlink::Cidr;
+use std::net::IpAddr;
+use std::path::PathBuf;
 
 /// A node's network configuration.
 #[derive(Debug, Clone)]

@@ -3,15 +3,13 @@
 //!
 //! The rules are in a separate table, because the DNS process maintains them even while no agent runs.
 
-use std::net::{IpAddr, SocketAddr};
-
+use crate::config::Protocol;
 use anyhow::Result;
 use skiff_netlink::conntrack::{self, Flow, FlowFilter};
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
 use skiff_netlink::octets;
 use skiff_netlink::socket::Socket;
-
-use crate::config::Protocol;
+use std::net::{IpAddr, SocketAddr};
 
 pub(crate) const TABLE: &str = "skiff-dns";
 const DNS_PORT: u16 = 53;

@@ -5,21 +5,19 @@
 //! whose direct route fails therefore first tunnels only the address of the peer's VXLAN device, which responds once
 //! the peer has done the same. Pod traffic moves only after that. The same probes detect a tunnel that stops working.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Weak;
-use std::time::{Duration, Instant};
-
-use anyhow::Result;
-use skiff_netlink::Cidr;
-
 use crate::config::inner_address;
 use crate::network::{Inner, Network, if_alive};
 use crate::peers::PeerPath;
 use crate::probe::{self, PathProbe};
 use crate::routing::Detour;
 use crate::worker::{self, Worker};
+use anyhow::Result;
+use parking_lot::Mutex;
+use skiff_netlink::Cidr;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between checks of a working path.

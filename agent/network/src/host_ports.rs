@@ -1,11 +1,9 @@
 //! Persists pods' host ports, which a restarted agent cannot read from the kernel before the pods are attached again.
 
+use crate::config::HostPort;
+use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::path::Path;
-
-use anyhow::{Context, Result};
-
-use crate::config::HostPort;
 
 const FILE: &str = "host-ports.json";
 

@@ -1,10 +1,9 @@
 //! Pod IP allocation (IPAM) for one node. State is in memory only and rebuilt from pod devices at startup, so addresses
 //! cannot leak.
 
+use skiff_netlink::Cidr;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-
-use skiff_netlink::Cidr;
 
 /// Addresses reserved at the start of the range: one for the overlay device and one for the node.
 const RESERVED: u64 = 2;

@@ -19,13 +19,11 @@
 //! NAT chains see only a connection's first packet. Later packets pay only for the last line, and the reject chain can
 //! be reached from the NAT hook.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict};
-use skiff_netlink::{Cidr, octets};
-
 use crate::config::Ranges;
 use crate::{peers, pods};
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict};
+use skiff_netlink::{Cidr, octets};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The table's name.
 pub const TABLE: &str = "skiff";

@@ -10,16 +10,14 @@
 //! No packet with a loopback address crosses a device, so `route_localnet` stays off and the node's loopback stays
 //! private (CVE-2020-8558).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
-
-use anyhow::Result;
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
-use skiff_netlink::{netns, octets};
-
 use crate::change::send_to;
 use crate::config::{HostPort, Protocol};
 use crate::rules::Endpoint;
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
+use skiff_netlink::{netns, octets};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
 pub const TABLE: &str = "skiff-loopback";
 

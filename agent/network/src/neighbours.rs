@@ -1,10 +1,6 @@
 //! Finds the other machines of a segment that have an address, with ARP or NDP.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::time::{Duration, Instant};
-
+use crate::announce::{arp_request, link_address, link_addresses};
 use anyhow::Result;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,8 +9,10 @@ use nix::sys::socket::{
     sendto, setsockopt, socket, sockopt,
 };
 use skiff_netlink::route::Mac;
-
-use crate::announce::{arp_request, link_address, link_addresses};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::time::{Duration, Instant};
 
 const ATTEMPTS: usize = 2;
 const RESPONSE_TIME: Duration = Duration::from_millis(50);

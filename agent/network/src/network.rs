@@ -1,20 +1,6 @@
 //! The node's network manager (`Network`): attaches pods, routes to other nodes and programs Service rules. State and
 //! netlink sockets share one lock, and each change runs in a blocking task.
 
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-
-use anyhow::{Context, Result, ensure};
-use skiff_netlink::monitor::Monitor;
-use skiff_netlink::route::{Address, Link, Route, Rt};
-use skiff_netlink::{Cidr, netns};
-
 use crate::announce::Announcer;
 use crate::config::{Config, HostPort, Peer, PodNetworkOptions};
 use crate::encrypted::{self, keys::NodeKeyPair};
@@ -27,6 +13,18 @@ use crate::rules::ServiceState;
 use crate::stack::{AttachArgs, DesiredNetwork, FamilyStack, PodAttachment};
 use crate::worker::{Rounds, Worker};
 use crate::{host_ports, ranges, relay, saved, sysctl};
+use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
+use skiff_netlink::monitor::Monitor;
+use skiff_netlink::route::{Address, Link, Route, Rt};
+use skiff_netlink::{Cidr, netns};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// In-cluster handshakes complete within this time or not at all. It is shorter than the first SYN retransmission (1 s,
 /// RFC 6298), so the retry reaches another endpoint.

@@ -1,10 +1,9 @@
 //! Snapshot of the kernel's links, addresses, routes and neighbours, and the result of a repair pass.
 
-use std::collections::{BTreeMap, HashSet};
-use std::net::IpAddr;
-
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Address, Link, Neighbour, Route, Rt};
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
 
 /// Maximum items listed in one log line.
 const LISTED_MAX: usize = 8;

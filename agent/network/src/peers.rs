@@ -1,14 +1,12 @@
 //! Routes to the pods of other nodes: direct, VXLAN or WireGuard.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-
+use crate::config::{Config, Overlay, Peer};
+use crate::pods::PROTOCOL;
 use sha2::{Digest as _, Sha256};
 use skiff_netlink::route::{Address, Mac, Route, Rt};
 use skiff_netlink::{Cidr, Result, octets};
-
-use crate::config::{Config, Overlay, Peer};
-use crate::pods::PROTOCOL;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// Name prefix of overlay devices.
 pub const DEVICES: &str = "skiff.";

@@ -4,18 +4,16 @@
 //! same veth pair, Service rules, firewall chains and routes. It listens on one TCP port, as a target for the probe
 //! pods of other nodes.
 
+use crate::config::PodNetworkOptions;
+use crate::network::Network;
+use crate::{pods, probe};
+use anyhow::{Result, ensure};
+use skiff_netlink::{Cidr, netns};
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
-
-use anyhow::{Result, ensure};
-use skiff_netlink::{Cidr, netns};
-
-use crate::config::PodNetworkOptions;
-use crate::network::Network;
-use crate::{pods, probe};
 
 const PORT: u16 = 8080;
 const TIMEOUT: Duration = Duration::from_secs(1);

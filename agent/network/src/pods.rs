@@ -1,13 +1,11 @@
 //! Pod veth pairs: `eth0` in the pod and its peer on the node, with their addresses and routes.
 
+use crate::config::PodNetworkOptions;
+use skiff_netlink::route::{Address, Link, Mac, Route, Rt, VethEnd};
+use skiff_netlink::{Cidr, Error, Result, netns, octets};
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
-
-use skiff_netlink::route::{Address, Link, Mac, Route, Rt, VethEnd};
-use skiff_netlink::{Cidr, Error, Result, netns, octets};
-
-use crate::config::PodNetworkOptions;
 
 /// The `rtm_protocol` that marks Skiff's routes. Values above 4 are free for daemons.
 pub const PROTOCOL: u8 = 83;

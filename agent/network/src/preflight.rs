@@ -1,14 +1,12 @@
 //! Preflight check of kernel support, which builds a pod network in a temporary network namespace.
 
-use std::net::IpAddr;
-
-use anyhow::{Context as _, Result, ensure};
-use skiff_netlink::netns;
-use skiff_netlink::route::{Address, Rt, VethEnd};
-
 use crate::config::{Config, Overlay, Ranges};
 use crate::network::Network;
 use crate::peers;
+use anyhow::{Context as _, Result, ensure};
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, Rt, VethEnd};
+use std::net::IpAddr;
 
 /// Creates a veth pair, Skiff's nftables rules and a VXLAN device. Needs root, and changes nothing on the host.
 ///

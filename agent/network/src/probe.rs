@@ -4,19 +4,17 @@
 //! listener is needed: the remote kernel replies to echo requests (RFC 792, RFC 4443), and a TCP reset or port
 //! unreachable also proves reachability.
 
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::time::{Duration, Instant};
-
+use crate::config::inner_address;
+use crate::peers::{PeerPath, UDP_PORT};
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, setsockopt, socket, sockopt,
 };
 use serde::{Deserialize, Serialize};
 use skiff_netlink::Cidr;
-
-use crate::config::inner_address;
-use crate::peers::{PeerPath, UDP_PORT};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::{Duration, Instant};
 
 /// The timeout times the tries exceeds the kernel's one-second ICMP error rate limit.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(600);

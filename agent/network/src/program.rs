@@ -3,20 +3,18 @@
 //! A program is immutable, and clones share unchanged data. Each Service port is replaced independently, so the cost of
 //! a change does not depend on the number of Services.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-
-use imbl::OrdMap;
-use imbl::ordmap::DiffItem;
-use skiff_netlink::nft::Family;
-use skiff_netlink::{Cidr, octets};
-
 use crate::all_ports::{Key, Translation, Translations};
 use crate::config::{HostPort, Protocol};
 use crate::layout::{ALL_PORTS, FIXED_IPS, HOST_PORTS, NODE_PORTS, ONE_OF_MAX, SERVICE_IPS};
 use crate::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use skiff_netlink::nft::Family;
+use skiff_netlink::{Cidr, octets};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 /// Identifies a chain. If two claim the same address and port, the first in this order wins, because cluster IPs are
 /// allocated while external addresses are user-specified.

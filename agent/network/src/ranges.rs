@@ -1,11 +1,10 @@
 //! Validates cluster CIDRs against the host's routes. An overlap would hijack the host's traffic or lose the cluster's.
 
+use crate::config::Ranges;
+use crate::pods::PROTOCOL;
 use anyhow::{Result, bail};
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Route, Rt};
-
-use crate::config::Ranges;
-use crate::pods::PROTOCOL;
 
 /// Checks a new cluster's pod and Service CIDRs against each other and the host's routes.
 ///

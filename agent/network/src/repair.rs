@@ -7,18 +7,6 @@
 //! one transaction. Skiff's own changes cause no notification here, and a pass that finds no difference writes nothing,
 //! so the loop cannot trigger itself.
 
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
-use std::sync::Weak;
-use std::time::{Duration, Instant};
-
-use anyhow::{Context as _, Result};
-use skiff_netlink::monitor::{Changes, Monitor};
-use skiff_netlink::netns;
-use skiff_netlink::nft::Table;
-use skiff_netlink::route::Neighbour;
-
 use crate::config::Overlay;
 use crate::network::{self, Inner, Network, if_alive};
 use crate::observed::{Observed, Repairs, summary};
@@ -27,6 +15,16 @@ use crate::saved::Copies;
 use crate::stack::PodAttachment;
 use crate::worker::{self, Rounds, Worker};
 use crate::{encrypted, layout, loopback, policies, sysctl};
+use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
+use skiff_netlink::monitor::{Changes, Monitor};
+use skiff_netlink::netns;
+use skiff_netlink::nft::Table;
+use skiff_netlink::route::Neighbour;
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);

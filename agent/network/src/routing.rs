@@ -1,19 +1,17 @@
 //! Maintains the kernel routes to other nodes, each with its discovered path MTU.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use anyhow::{Context, Result};
-use skiff_netlink::Cidr;
-use skiff_netlink::route::{Neighbour, Route, Rt};
-use skiff_netlink::wireguard::Key;
-
 use crate::config::{Config, Overlay, Peer};
 use crate::encrypted::{self, WireguardOverlay};
 use crate::observed::{Observed, Repairs};
 use crate::peers::{self, PeerPath, Uplink};
 use crate::pods::PROTOCOL;
 use crate::probe::PathProbe;
+use anyhow::{Context, Result};
+use skiff_netlink::Cidr;
+use skiff_netlink::route::{Neighbour, Route, Rt};
+use skiff_netlink::wireguard::Key;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The state of a peer on the same subnet that its direct route does not reach (see `fallback`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

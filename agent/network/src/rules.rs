@@ -4,22 +4,19 @@
 //! terminating ones that are still serving. A `Local` traffic policy uses only this node's endpoints, and drops traffic
 //! if there are none. Neither policy applies when a pod or the node itself connects to an external address.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-
+use crate::all_ports::{self, Translation, Translations};
+use crate::config::{HostPort, Protocol};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort as SpecPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::Family;
 use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_per_port, fits};
-
-use crate::all_ports::{self, Translation, Translations};
-use crate::config::{HostPort, Protocol};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 /// Maximum endpoints times ports for stateful session affinity. Each pair needs a kernel set on every node.
 const AFFINITY_SETS_MAX: usize = 256;

@@ -1,13 +1,11 @@
 //! On-disk copies of the nftables rules for Services and NetworkPolicies, which an agent restores if it starts without
 //! a server after a firewall reload.
 
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
-
+use crate::{layout, policies};
 use anyhow::{Context as _, Result};
 use skiff_netlink::nft::{Batch, Family, Nft, Table};
-
-use crate::{layout, policies};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 /// Policies come first, so that they are enforced before any Service forwards to a pod.
 const TABLES: [&str; 2] = [policies::TABLE, layout::TABLE];

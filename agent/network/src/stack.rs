@@ -1,17 +1,6 @@
 //! A node's network state for one IP family: the pod IP pool, routes and nftables tables. A dual-stack node has two
 //! independent stacks.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-
-use anyhow::Result;
-use skiff_netlink::conntrack::{self, FlowFilter};
-use skiff_netlink::nft::{Batch, Data, Family, Nft, Table};
-use skiff_netlink::route::{Address, Route, Rt};
-use skiff_netlink::socket::{self, Socket};
-use skiff_netlink::{Cidr, octets};
-
 use crate::change::change;
 use crate::config::{Config, HostPort, PodNetworkOptions, Ranges, inner_address};
 use crate::ipam::AddressPool;
@@ -25,6 +14,15 @@ use crate::relay::Relay;
 use crate::rules::ServiceState;
 use crate::saved::{self, Copies};
 use crate::stale_flows::StaleFlows;
+use anyhow::Result;
+use skiff_netlink::conntrack::{self, FlowFilter};
+use skiff_netlink::nft::{Batch, Data, Family, Nft, Table};
+use skiff_netlink::route::{Address, Route, Rt};
+use skiff_netlink::socket::{self, Socket};
+use skiff_netlink::{Cidr, octets};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
 /// The desired state from which the tables of both families are built.
 #[derive(Debug, Default)]

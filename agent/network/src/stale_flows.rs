@@ -4,15 +4,13 @@
 //! flow is compared with the endpoints of its original destination. This also finds untranslated flows that predate the
 //! port.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-use skiff_netlink::Cidr;
-use skiff_netlink::conntrack::Flow;
-
 use crate::config::Protocol;
 use crate::program::Program;
 use crate::rules::Endpoint;
+use skiff_netlink::Cidr;
+use skiff_netlink::conntrack::Flow;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 pub struct StaleFlows<'a> {
     pub program: &'a Program,

@@ -1,11 +1,10 @@
 //! Sysctls required to route pod traffic (see the kernel's Documentation/networking/ip-sysctl.rst).
 
+use crate::{peers, pods};
 use anyhow::{Context, Result};
 use skiff_netlink::netns;
 use skiff_netlink::nft::Family;
 use skiff_netlink::route::Link;
-
-use crate::{peers, pods};
 
 /// Enables forwarding of a family in the calling thread's namespace, which has these devices. Returns the sysctls that
 /// it had to change.

@@ -3,15 +3,13 @@
 //! The address expires unless it is renewed, and the kernel does not choose it as a source address. These functions
 //! keep no state, because the server and the data plane process both use them.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::path::Path;
-
+use crate::{announce, neighbours};
 use anyhow::{Context as _, Result, ensure};
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Address, Mac, Rt};
-
-use crate::{announce, neighbours};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
 
 /// The file of a data directory in which the server records the address.
 pub const RECORD: &str = "server/virtual-ip";

@@ -1,16 +1,5 @@
 //! Seeded property test: processing a pod spec takes bounded memory, however often it references large objects.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_json::{Value, json};
-use skiff_test_support::Random;
-use skiff_volumes::KubeletDir;
-
 use crate::desired::DesiredState;
 use crate::life::fit::Footprint;
 use crate::probes::check::ProbeCheck;
@@ -23,6 +12,15 @@ use crate::storage::projection::Sources;
 use crate::storage::{etc_files, mount_points};
 use crate::traits::EnsuredImage;
 use crate::volumes::{VolumeRoots, resolve_all};
+use k8s_openapi::api::core::v1::Pod;
+use skiff_json::{Value, json};
+use skiff_test_support::Random;
+use skiff_volumes::KubeletDir;
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
 
 /// The budget for projected files, plus headroom.
 const PEAK_BYTES_MAX: isize = 80 << 20;

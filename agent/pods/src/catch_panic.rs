@@ -1,11 +1,10 @@
 //! Catches panics in pod operations, such as sandbox setup and container start. A panic is logged and retried like any
 //! other failure of that step, without affecting other pods.
 
+use futures_util::FutureExt as _;
 use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-
-use futures_util::FutureExt as _;
 
 /// Returns the result of `work`, or its panic message. `step` and `pod` (the UID) are for the log.
 pub async fn catch_panic<T>(step: &'static str, pod: &str, work: impl Future<Output = T>) -> Result<T, String> {

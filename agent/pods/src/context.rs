@@ -1,14 +1,5 @@
 //! Configuration, dependencies and state shared by all pods of a node.
 
-use parking_lot::Mutex;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::Runtime;
-use skiff_volumes::VolumeManager;
-use tokio::sync::{mpsc, watch};
-
 use crate::desired::DesiredState;
 use crate::events::PodEvent;
 use crate::events::{EventRecorder, Occurrence};
@@ -31,6 +22,13 @@ use crate::storage::etc_files::ResolvConf;
 use crate::traits::{ImageSource, NodeSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
 use crate::volumes::VolumeRoots;
 use crate::volumes::var_log::VarLog;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use skiff_runtime::Runtime;
+use skiff_volumes::VolumeManager;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
 
 /// Paths and node settings for the pod manager.
 #[derive(Debug, Clone)]

@@ -1,8 +1,7 @@
 //! The pod manager's input: the node's desired state.
 
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret, Service};
-
 use crate::objects::ObjectMap;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret, Service};
 
 /// The pods that this node should run and the objects that they reference. Each value is a full snapshot that replaces
 /// the previous one.

@@ -2,13 +2,11 @@
 //!
 //! Source: Kubernetes documentation, "Manage HugePages".
 
-use std::collections::BTreeMap;
-
+use crate::outcome::PodOutcome;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_objects::pod_resources::pod_total;
 use skiff_types::quantity::{Format, Quantity};
-
-use crate::outcome::PodOutcome;
+use std::collections::BTreeMap;
 
 /// Bytes by page size.
 type Pages = BTreeMap<u64, u64>;

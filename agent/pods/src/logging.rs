@@ -3,10 +3,9 @@
 //! A pod's failure is no fault of the node, so it is logged at the info level. Events may quote a container's output or
 //! command, which the pod's owner may read. The log leaves the node in support bundles, and omits both.
 
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
-
-use k8s_openapi::api::core::v1::Pod;
 use tokio::task::JoinHandle;
 use tracing::{Instrument as _, Span};
 

@@ -3,19 +3,6 @@
 //! At startup it adopts pods that have a record and a live sandbox, and removes sandboxes without a record. No pod is
 //! stopped for being absent until the desired state is synced.
 
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
-use skiff_daemon::tasks::{TaskResult, Tasks};
-use skiff_objects::reads::{self, PodReferences};
-use skiff_runtime::Pod as RuntimePod;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-use tracing::Instrument as _;
-
 use crate::actor::{PodActor, PodInput};
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
@@ -38,6 +25,17 @@ use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
 use crate::streams::directory::PodDirectory;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
+use parking_lot::Mutex;
+use skiff_daemon::tasks::{TaskResult, Tasks};
+use skiff_objects::reads::{self, PodReferences};
+use skiff_runtime::Pod as RuntimePod;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 /// Handle to the node's pod manager. Dropping it leaves the pods running.
 pub struct PodManager {

@@ -1,8 +1,7 @@
 //! Metrics of pod lifecycles and probes, under the kubelet's names.
 
-use std::time::Instant;
-
 use skiff_daemon::recorded::{Counter, Durations};
+use std::time::Instant;
 
 pub static POD_START: Durations =
     Durations::new("kubelet_pod_start_duration_seconds", "Time from receiving a pod until it runs");

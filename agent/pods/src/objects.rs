@@ -2,10 +2,9 @@
 //!
 //! Clones share unchanged data, so full snapshots are cheap to send and to diff.
 
-use std::sync::Arc;
-
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use std::sync::Arc;
 
 /// Namespace and name.
 pub type Key = (String, String);

@@ -1,11 +1,10 @@
 //! Cleanup of orphaned pod directories, left when an agent was killed during removal or a power failure lost the pod's
 //! record.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
 use crate::context::{Context, PodsConfig};
 use crate::storage::exposed;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 /// Finds pod and log directories whose UID is not known.
 pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {

@@ -1,11 +1,10 @@
 //! Traits for the pod manager's dependencies: networking, tokens and images.
 
-use std::net::IpAddr;
-use std::path::PathBuf;
-
 use futures_util::future::BoxFuture;
 use skiff_runtime::destination::TenantFilter;
 use skiff_runtime::image::PullProgress;
+use std::net::IpAddr;
+use std::path::PathBuf;
 use tokio::sync::watch;
 
 /// Identifies a pod.

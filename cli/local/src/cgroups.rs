@@ -3,12 +3,11 @@
 //! On cgroup v1 their location depends on the process that started the instance, so the instance's record stores it for
 //! later cleanup.
 
+use anyhow::{Context, Result};
+use skiff_runtime::cgroup::Cgroup;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-
-use anyhow::{Context, Result};
-use skiff_runtime::cgroup::Cgroup;
 
 /// Leaf for the processes of a cgroup v2 parent, needed only at the root of a container's hierarchy. Nodes cannot
 /// create it, because they cannot see processes outside the instance's PID namespace.

@@ -3,19 +3,17 @@
 //! The supervisor is PID 1 of its namespace, so it adopts and reaps every orphan, including pod helpers whose agent was
 //! killed.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
-
+use crate::spec::NodeSpec;
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
-
-use crate::spec::NodeSpec;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 
 /// A running or exited node process.
 #[derive(Debug)]

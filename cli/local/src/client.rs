@@ -1,14 +1,12 @@
 //! Client for the Unix control socket of a local cluster's supervisor process.
 
+use crate::frame;
+use crate::spec::{Request, Response};
+use anyhow::{Context, Result, bail};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
-
-use anyhow::{Context, Result, bail};
-
-use crate::frame;
-use crate::spec::{Request, Response};
 
 /// The slowest request is the restart of a node that is slow to exit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,17 +4,15 @@
 //! deletes a fixed list of entries. Releases before 0.2 wrote no manifest and accepted any directory, so their clusters
 //! are recognised by the supervisor's spec file.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context, Result, bail};
-use serde::{Deserialize, Serialize};
-use skiff_runtime::data_format;
-
 use crate::plan;
 use crate::publish::PublishedPort;
 use crate::spec::SupervisorSpec;
+use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
+use skiff_runtime::data_format;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 /// The supervisor's socket.
 pub const SOCKET: &str = "supervisor.sock";

@@ -1,19 +1,17 @@
 //! TCP proxy from 127.0.0.1:PORT on the host to any live API server of a local cluster.
 
+use crate::plan::API_PORT;
 use parking_lot::Mutex;
+use skiff_netlink::netns;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-
-use skiff_netlink::netns;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
-
-use crate::plan::API_PORT;
 
 /// A live server on this machine accepts within microseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

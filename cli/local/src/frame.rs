@@ -1,9 +1,8 @@
 //! Message framing on a local cluster's control socket: a 4-byte big-endian length, followed by JSON.
 
-use std::io::{self, Read, Write};
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::io::{self, Read, Write};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A longer frame is a protocol error.

@@ -1,19 +1,5 @@
 //! Handle ([`Host`]) with which the CLI and tests start, control and stop a local cluster.
 
-use std::fs::{self, File};
-use std::io::Read;
-use std::net::Ipv4Addr;
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, anyhow, bail};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::Pid;
-use skiff_netlink::route::Rt;
-use skiff_netlink::{Cidr, netns};
-
 use crate::cgroups;
 use crate::client::send_request;
 use crate::folder::{BINARY_CACHE, LOG, SOCKET, SPEC};
@@ -22,6 +8,18 @@ use crate::plan;
 use crate::publish::PublishedPort;
 use crate::registry::{self, Record};
 use crate::spec::{Direction, NodeSpec, Ready, Request, Response, Status, SupervisorSpec};
+use anyhow::{Context, Result, anyhow, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use skiff_netlink::route::Rt;
+use skiff_netlink::{Cidr, netns};
+use std::fs::{self, File};
+use std::io::Read;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// Time allowed for the supervisor to exit, including the kernel killing all processes in its namespace.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);

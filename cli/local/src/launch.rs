@@ -1,15 +1,14 @@
 //! Launches a local cluster's supervisor process by re-executing this program as PID 1 of new PID and mount namespaces.
 
+use anyhow::{Context, Result};
+use nix::fcntl::OFlag;
+use nix::unistd::{Pid, pipe2};
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-
-use anyhow::{Context, Result};
-use nix::fcntl::OFlag;
-use nix::unistd::{Pid, pipe2};
 
 /// The supervisor's descriptor that reaches EOF when the parent exits.
 pub const LIFELINE_FD: RawFd = 3;

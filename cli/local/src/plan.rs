@@ -1,9 +1,8 @@
 //! Assigns subnets to local clusters and IP addresses to their nodes.
 
-use std::net::{IpAddr, Ipv4Addr};
-
 use anyhow::{Context, Result, bail};
 use skiff_netlink::Cidr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The port of a server's API, which the supervisor forwards to.
 pub const API_PORT: u16 = 6443;

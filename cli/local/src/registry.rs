@@ -1,18 +1,16 @@
 //! On-disk list of the local clusters on this machine, and cleanup of the cgroups, devices and files that dead ones
 //! leave.
 
+use crate::folder::{Folder, SOCKET};
+use crate::{cgroups, plan};
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use skiff_netlink::route::Rt;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
-use skiff_netlink::route::Rt;
-
-use crate::folder::{Folder, SOCKET};
-use crate::{cgroups, plan};
 
 /// The registry directory.
 pub const FOLDER: &str = "/run/skiff/local";

@@ -4,14 +4,13 @@
 //! Nodes read the machine's `/etc/resolv.conf`, but each has a separate loopback interface. The supervisor listens on
 //! the same addresses inside each node's network namespace and forwards the queries from the machine's namespace.
 
+use skiff_netlink::netns;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-
-use skiff_netlink::netns;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;

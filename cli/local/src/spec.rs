@@ -1,12 +1,10 @@
 //! Control messages between the CLI or a test and the supervisor process of a local cluster.
 
+use crate::publish::PublishedPort;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-
-use serde::{Deserialize, Serialize};
-
-use crate::publish::PublishedPort;
 
 /// The supervisor's configuration, in the file named on its command line.
 #[derive(Debug, Clone, Serialize, Deserialize)]

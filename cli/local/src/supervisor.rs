@@ -1,24 +1,6 @@
 //! The supervisor: PID 1 of a local cluster. It holds the namespaces, starts and reaps node processes, and proxies the
 //! API.
 
-use std::fs::File;
-use std::io::Write;
-use std::net::Ipv4Addr;
-use std::os::fd::FromRawFd;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, bail};
-use nix::mount::{MsFlags, mount};
-use nix::sys::signal::Signal;
-use skiff_netlink::Cidr;
-use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, UnixListener, UnixStream};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, oneshot, watch};
-
 use crate::children::Children;
 use crate::forward::{self, LiveServers};
 use crate::frame;
@@ -28,6 +10,22 @@ use crate::publish::Publisher;
 use crate::resolver::{self, Relays};
 use crate::spec::{NodeSpec, NodeStatus, Ready, Request, Response, Status, SupervisorSpec};
 use crate::switch::Switch;
+use anyhow::{Context, Result, bail};
+use nix::mount::{MsFlags, mount};
+use nix::sys::signal::Signal;
+use skiff_netlink::Cidr;
+use std::fs::File;
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::os::fd::FromRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Time that a restart waits for a killed process to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,18 +1,16 @@
 //! The local cluster's virtual network: a bridge in a separate namespace, a veth pair to each node, and simulated
 //! partitions.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd};
-
+use crate::plan;
+use crate::spec::Direction;
 use anyhow::{Context, Result, anyhow};
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_netlink::route::{Address, Link, Route, Rt, VethEnd};
 use skiff_netlink::{Cidr, netns};
-
-use crate::plan;
-use crate::spec::Direction;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, AsRawFd};
 
 const BRIDGE: &str = "switch";
 const NODE_DEVICE: &str = "eth0";

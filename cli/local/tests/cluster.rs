@@ -1,16 +1,15 @@
 //! Lifecycle tests for a two-node local cluster. The nodes run this test binary as a small server.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
 use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use skiff_local::{Direction, Host, LocalConfig, NodeSpec, cgroups, registry, supervisor_main};
 use skiff_test_support::{require_root, temp_dir, until_blocking};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();

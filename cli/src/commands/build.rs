@@ -413,7 +413,9 @@ mod tests {
         std::fs::write(&path, "s").unwrap();
 
         let check = |text: &str, expected: Result<(&str, &str), &str>| match (secret(text), expected) {
-            (Ok(actual), Ok((id, content))) => assert_eq!(actual, (id.to_owned(), content.as_bytes().to_vec()), "{text}"),
+            (Ok(actual), Ok((id, content))) => {
+                assert_eq!(actual, (id.to_owned(), content.as_bytes().to_vec()), "{text}")
+            }
             (Err(error), Err(part)) => assert!(format!("{error:#}").contains(part), "{text}: {error:#}"),
             (actual, expected) => panic!("{text}: {actual:?}, expected {expected:?}"),
         };

@@ -6,9 +6,8 @@
 
 use crate::health::HealthReports;
 use crate::indirect_probes::IndirectProbes;
-use skiff_daemon::metrics::{self, labels};
-
 use parking_lot::Mutex;
+use skiff_daemon::metrics::{self, labels};
 use skiff_types::bug;
 use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::{BTreeMap, HashMap, VecDeque};

@@ -1,10 +1,9 @@
 //! Archive extraction for `ADD`. Archives are detected by content, never by file name.
 
+use skiff_runtime::image::{decompress, extract};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
-
-use skiff_runtime::image::{decompress, extract};
 
 /// Memory limit for xz decompression. `xz -9` needs a fifteenth of it.
 const XZ_KIB_MAX: u32 = 1 << 20;

@@ -2,11 +2,10 @@
 //!
 //! Source: Dockerfile reference, "ARG", "Predefined ARGs", "Automatic platform ARGs in the global scope".
 
-use std::collections::BTreeMap;
-
 use crate::dockerfile::{Instruction, Kind};
 use crate::error::{Error, Result};
 use crate::expand::Expander;
+use std::collections::BTreeMap;
 
 /// Predefined proxy arguments, usable without `ARG`. They do not affect results, so they are not part of the cache key.
 const PROXIES: [&str; 10] = [

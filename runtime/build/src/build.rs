@@ -2,15 +2,6 @@
 //!
 //! [`crate::state`] and [`crate::plan`] interpret the instructions; this module only executes them.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::time::Instant;
-
-use skiff_runtime::image::{Credentials, Digest, ImageName, LayerRecord};
-use skiff_runtime::{ImageRecord, ImageStore};
-use tokio::task::block_in_place;
-
 use crate::arguments::{Arguments, architecture_of, platform};
 use crate::builder::Builder;
 use crate::cache::{CacheEntry, CacheKey};
@@ -26,6 +17,13 @@ use crate::progress::{BuildEvent, Progress};
 use crate::state::{RunStep, StageState, Work};
 use crate::tree::Filter;
 use crate::{layer, place, run};
+use parking_lot::{Mutex, MutexGuard};
+use skiff_runtime::image::{Credentials, Digest, ImageName, LayerRecord};
+use skiff_runtime::{ImageRecord, ImageStore};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Instant;
+use tokio::task::block_in_place;
 
 /// The maximum layer count that all stores and runtimes support.
 const LAYERS_MAX: usize = 127;

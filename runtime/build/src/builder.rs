@@ -4,14 +4,12 @@
 //! Processes share everything except their working directories. A crashed build leaves no mounts or processes, because
 //! its namespaces and containers die with it; the next build removes its files.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
-use skiff_runtime::owned::ProcessDir;
-use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
-
 use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
+use skiff_runtime::owned::ProcessDir;
+use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 /// An open build data directory.
 pub struct Builder {

@@ -4,20 +4,18 @@
 //! Equivalent steps share a key across Dockerfiles, and any input that could change the result changes the key. Each
 //! entry is a separate small file, so builds need no lock.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
-
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
-use skiff_runtime::ImageStore;
-use skiff_runtime::image::LayerRecord;
-
 use crate::dockerfile::Copy;
 use crate::error::{Error, Result};
 use crate::state::RunStep;
 use crate::tree::{Kind, Source};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use skiff_runtime::ImageStore;
+use skiff_runtime::image::LayerRecord;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Increment this to invalidate all entries when the behavior of a step changes.
 const VERSION: &[u8] = b"1";

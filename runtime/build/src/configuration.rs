@@ -2,13 +2,11 @@
 //!
 //! Source: OCI image specification, config.md. `Healthcheck`, `Shell` and `OnBuild` are Docker extensions.
 
-use std::collections::BTreeMap;
-
+use crate::error::{Error, Result};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use skiff_runtime::image::LayerRecord;
-
-use crate::error::{Error, Result};
+use std::collections::BTreeMap;
 
 /// The maximum configuration size that stores accept.
 const BYTES_MAX: usize = 4 << 20;

@@ -1,18 +1,16 @@
 //! The build context: its directory, Dockerfile and `.dockerignore`.
 
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
-
-use nix::fcntl::OFlag;
-
 use crate::archive;
 use crate::digests::DigestCache;
 use crate::dockerfile::{Dockerfile, decode};
 use crate::error::{Error, Result};
 use crate::ignore::DockerIgnore;
 use crate::tree::SourceTree;
+use nix::fcntl::OFlag;
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Component, Path, PathBuf};
 
 /// Read limit for the Dockerfile and ignore files, which have stricter limits of their own.
 const TEXT_BYTES_MAX: u64 = 64 << 20;

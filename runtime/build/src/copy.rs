@@ -1,17 +1,6 @@
 //! The Dockerfile `COPY` and `ADD` instructions. Sources are selected first to compute the cache key, and copied only
 //! on a cache miss.
 
-use std::fs::{self, File};
-use std::io::Read;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-
-use nix::fcntl::OFlag;
-use skiff_runtime::image::{LayerRecord, ScratchDir};
-use skiff_runtime::{ImageStore, open_in_root};
-use tokio::task::block_in_place;
-
 use crate::context::BuildContext;
 use crate::digests::DigestCache;
 use crate::dockerfile::Copy;
@@ -21,6 +10,15 @@ use crate::permissions::{Mode, owner};
 use crate::place::{CopyTarget, place};
 use crate::tree::{Filter, Source, SourceTree};
 use crate::{archive, fetch, layer};
+use nix::fcntl::OFlag;
+use skiff_runtime::image::{LayerRecord, ScratchDir};
+use skiff_runtime::{ImageStore, open_in_root};
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tokio::task::block_in_place;
 
 /// Read limit for passwd(5) and group(5).
 const ACCOUNTS_BYTES_MAX: u64 = 4 << 20;

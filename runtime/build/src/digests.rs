@@ -3,14 +3,13 @@
 //! A file is identified by its inode, size and times. Every write changes `ctime`, which cannot be forged. Only a
 //! change within the clock's granularity could go unnoticed, so recently changed files are not cached.
 
+use crate::error::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-use crate::error::{Error, Result};
 
 /// Minimum age of a cacheable file in nanoseconds, far above any filesystem's timestamp granularity.
 const MIN_AGE_NS: i128 = 2_000_000_000;

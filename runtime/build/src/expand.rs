@@ -2,10 +2,9 @@
 //!
 //! Source: Dockerfile reference, "Environment replacement".
 
+use crate::pattern::{Cut, cut, replace};
 use std::iter::Peekable;
 use std::str::Chars;
-
-use crate::pattern::{Cut, cut, replace};
 
 /// Limit on the expanded size of one instruction. A variable that references itself twice doubles with each line.
 const VALUES_BYTES_MAX: usize = 1 << 20;

@@ -1,15 +1,13 @@
 //! Exports the files of a built image into a directory.
 
-use std::fs::File;
-use std::os::fd::OwnedFd;
-use std::path::Path;
-
-use skiff_runtime::{ImageRecord, ImageStore};
-
 use crate::error::{Error, Result};
 use crate::ignore::DockerIgnore;
 use crate::place::{CopyTarget, place};
 use crate::tree::{Filter, SourceTree};
+use skiff_runtime::{ImageRecord, ImageStore};
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::path::Path;
 
 /// Copies an image's files into an existing directory, with root as their owner.
 ///

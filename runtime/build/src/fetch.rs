@@ -1,17 +1,15 @@
 //! HTTP downloads for `ADD`. Source: Dockerfile reference, "Adding files from a URL".
 
+use crate::error::{Error, Result};
+use crate::tree::Hasher;
+use reqwest::{Response, Url};
+use sha2::{Digest, Sha256};
 use skiff_daemon::errors::error_chain;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
-
-use reqwest::{Response, Url};
-use sha2::{Digest, Sha256};
-
-use crate::error::{Error, Result};
-use crate::tree::Hasher;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Read timeout.

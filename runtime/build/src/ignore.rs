@@ -3,10 +3,9 @@
 //! The last pattern that matches a file or one of its ancestors wins. Source: Dockerfile reference, "`.dockerignore`
 //! files".
 
-use std::path::Path;
-
 use crate::error::{Error, Result, SourceLine};
 use crate::pattern::PathPattern;
+use std::path::Path;
 
 /// Size limits, generous for a hand-written file.
 const FILE_BYTES_MAX: usize = 1 << 20;

@@ -3,6 +3,13 @@
 //! A whiteout (0/0 character device) becomes a `.wh.NAME` file, and an opaque directory gets a `.wh..wh..opq` file
 //! (kernel overlayfs documentation; OCI image specification, layer.md).
 
+use crate::error::{Error, Result};
+use crate::xattrs;
+use nix::fcntl::OFlag;
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
+use skiff_runtime::image::LayerRecord;
+use skiff_runtime::{ImageStore, open_in_root};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
@@ -10,16 +17,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-
-use nix::fcntl::OFlag;
-use nix::sys::stat::{UtimensatFlags, utimensat};
-use nix::sys::time::TimeSpec;
-use skiff_runtime::image::LayerRecord;
-use skiff_runtime::{ImageStore, open_in_root};
 use tar::{Builder, EntryType, Header};
-
-use crate::error::{Error, Result};
-use crate::xattrs;
 
 /// Commits an upper directory as a layer, or returns `None` if it is empty. `newest` is as in [`LayerDiff`].
 ///

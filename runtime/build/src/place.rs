@@ -2,12 +2,10 @@
 //!
 //! Source: Dockerfile reference, "COPY", "Destination". Existing directories retain their owners and permissions.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
-
+use crate::error::{Error, Result, sanitize};
+use crate::permissions::Mode;
+use crate::tree::{Entry, Hasher, Kind, Source, SourceTree};
+use crate::xattrs::{self, Attributes};
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{
     FchmodatFlags, Mode as Bits, SFlag, UtimensatFlags, fchmodat, fstatat, mkdirat, mknodat, utimensat,
@@ -16,11 +14,11 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 use sha2::{Digest, Sha256};
 use skiff_runtime::{clean, fd_path, open_in_root};
-
-use crate::error::{Error, Result, sanitize};
-use crate::permissions::Mode;
-use crate::tree::{Entry, Hasher, Kind, Source, SourceTree};
-use crate::xattrs::{self, Attributes};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 /// The destination and attributes of copied files.
 pub struct CopyTarget<'a> {

@@ -1,12 +1,11 @@
 //! Build planning: splits a Dockerfile into stages and determines which ones the target needs. It is a pure function of
 //! the file and the arguments.
 
-use std::collections::BTreeSet;
-
 use crate::arguments::{Arguments, architecture_of};
 use crate::dockerfile::{Dockerfile, Instruction, Kind};
 use crate::error::{Error, Result};
 use crate::mounts;
+use std::collections::BTreeSet;
 
 /// The base of a stage.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,5 +1,13 @@
 //! Prepares the mounts of a `RUN` step on the host and holds them until the step ends.
 
+use crate::context::BuildContext;
+use crate::error::{Error, Result};
+use crate::mounts::{Mount, Sharing};
+use crate::place::{CopyTarget, place};
+use crate::state::RunStep;
+use crate::tree::Source;
+use skiff_runtime::image::{LayerRecord, ScratchDir};
+use skiff_runtime::{EntryKind, ImageStore, Pod, Tmpfs, spec};
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -7,16 +15,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-use skiff_runtime::image::{LayerRecord, ScratchDir};
-use skiff_runtime::{EntryKind, ImageStore, Pod, Tmpfs, spec};
-
-use crate::context::BuildContext;
-use crate::error::{Error, Result};
-use crate::mounts::{Mount, Sharing};
-use crate::place::{CopyTarget, place};
-use crate::state::RunStep;
-use crate::tree::Source;
 
 /// Host files that every step gets for name resolution.
 const HOST_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];

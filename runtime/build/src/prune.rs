@@ -2,17 +2,15 @@
 //!
 //! The most recently used items stay. A layer counts once, and not at all if an image with a name has it.
 
+use crate::builder::Builder;
+use crate::error::{Error, Result};
+use skiff_runtime::image::{Digest, LayerRecord};
+use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-
-use skiff_runtime::image::{Digest, LayerRecord};
-use skiff_runtime::{ImageRecord, ImageStore};
-
-use crate::builder::Builder;
-use crate::error::{Error, Result};
 
 /// Items expire after being unused for this long.
 const TTL: Duration = Duration::from_secs(14 * 24 * 3600);

@@ -1,8 +1,10 @@
 //! Executes a `RUN` step in a container on the stage's layers. Its writes become the next layer.
 
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
-
+use crate::error::{Error, Result};
+use crate::layer;
+use crate::prepare::{PreparedMounts, SCRIPT};
+use crate::progress::{BuildEvent, Progress};
+use crate::state::RunStep;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{UtimensatFlags, fstat, utimensat};
 use nix::sys::time::TimeSpec;
@@ -11,14 +13,10 @@ use skiff_runtime::{
     ContainerSpec, ContainerState, EntryKind, ImageStore, Pod, PodGuard, PodSpec, Runtime, Security, create_in_root,
     fd_path, open_in_root,
 };
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::task::block_in_place;
-
-use crate::error::{Error, Result};
-use crate::layer;
-use crate::prepare::{PreparedMounts, SCRIPT};
-use crate::progress::{BuildEvent, Progress};
-use crate::state::RunStep;
 
 /// Longer output lines are split.
 const LINE_BYTES_MAX: usize = 16 << 10;

@@ -2,18 +2,16 @@
 //!
 //! Source: Dockerfile reference, for each instruction.
 
-use std::collections::BTreeMap;
-use std::path::{Component, Path};
-
-use serde_json::{Value, json};
-use skiff_runtime::image::LayerRecord;
-use skiff_runtime::signal_number;
-
 use crate::arguments::Arguments;
 use crate::configuration::{Configuration, Health, History, PATH};
 use crate::dockerfile::{Command, Copy, Healthcheck, HereDocument, Instruction, Kind, Run, split};
 use crate::error::{Error, Result};
 use crate::expand::Expander;
+use serde_json::{Value, json};
+use skiff_runtime::image::LayerRecord;
+use skiff_runtime::signal_number;
+use std::collections::BTreeMap;
+use std::path::{Component, Path};
 
 /// Limit on the total expanded text of a stage's instructions.
 const TEXT_BYTES_MAX: usize = 16 << 20;

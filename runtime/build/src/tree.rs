@@ -2,6 +2,13 @@
 //!
 //! All paths and symlinks are resolved within the tree's root, so `../x` or a link to `/etc` cannot escape it.
 
+use crate::digests::DigestCache;
+use crate::error::{Error, Result, sanitize};
+use crate::ignore::DockerIgnore;
+use crate::pattern::{PathPattern, is_pattern};
+use nix::fcntl::OFlag;
+use sha2::{Digest, Sha256};
+use skiff_runtime::{clean, fd_path, open_in_root};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
@@ -9,15 +16,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-
-use nix::fcntl::OFlag;
-use sha2::{Digest, Sha256};
-use skiff_runtime::{clean, fd_path, open_in_root};
-
-use crate::digests::DigestCache;
-use crate::error::{Error, Result, sanitize};
-use crate::ignore::DockerIgnore;
-use crate::pattern::{PathPattern, is_pattern};
 
 /// A directory tree to copy from.
 pub struct SourceTree<'a> {

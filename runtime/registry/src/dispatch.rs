@@ -1,14 +1,13 @@
 //! Dispatches registry requests to their handlers.
 
-use futures_util::future::BoxFuture;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Request, Response};
-
 use crate::error::{Body, ErrorCode, RegistryError, body};
 use crate::names::NameStore;
 use crate::pages::value;
 use crate::registry::Registry;
 use crate::request::{Repository, Route};
+use futures_util::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response};
 
 /// Checks whether the client may read a repository other than the request's.
 pub type MayRead<'a> = &'a (dyn Fn(Repository) -> BoxFuture<'a, bool> + Send + Sync);

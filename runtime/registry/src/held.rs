@@ -2,11 +2,10 @@
 //! resume a push.
 
 use parking_lot::Mutex;
+use skiff_runtime::image::Digest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use skiff_runtime::image::Digest;
 
 /// How long an unreferenced blob is retained.
 pub const PENDING_TTL: Duration = Duration::from_secs(3600);

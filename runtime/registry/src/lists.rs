@@ -1,15 +1,14 @@
 //! Listing of tags, repositories and referrers (OCI distribution specification, "Content Discovery").
 
-use http::Response;
-use http::header::{CONTENT_TYPE, LINK};
-use serde_json::{Map, Value, json};
-use skiff_runtime::image::{Digest, ManifestContent};
-
 use crate::error::{Body, ErrorCode, RegistryError, body};
 use crate::names::NameStore;
 use crate::pages::{page, value};
 use crate::registry::Registry;
 use crate::request::{LOCAL_REGISTRY, Repository};
+use http::Response;
+use http::header::{CONTENT_TYPE, LINK};
+use serde_json::{Map, Value, json};
+use skiff_runtime::image::{Digest, ManifestContent};
 
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 

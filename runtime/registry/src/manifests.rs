@@ -3,21 +3,19 @@
 //!
 //! Manifests referenced by an index belong to it and are deleted only with it.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
-use skiff_runtime::image::{Digest, ImageName, ManifestContent};
-use tokio::sync::{Semaphore, SemaphorePermit};
-
 use crate::error::{Body, ErrorCode, RegistryError, body};
 use crate::names::{NameEntry, NameStore};
 use crate::pull::{DIGEST, file_body};
 use crate::registry::{Registry, blocking};
 use crate::request::{Reference, Repository};
 use crate::uploads::check_free_space;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use skiff_runtime::image::{Digest, ImageName, ManifestContent};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Maximum manifest size, which the specification expects every registry to accept.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;

@@ -1,21 +1,19 @@
 //! Blob downloads, with range requests for resuming (OCI distribution specification, "Pull").
 
-use std::io::{Seek as _, SeekFrom};
-
+use crate::error::{Body, ErrorCode, RegistryError, body};
+use crate::names::NameStore;
+use crate::ranges::parse_range;
+use crate::registry::{Registry, blocking};
+use crate::request::Repository;
 use futures_util::TryStreamExt as _;
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use skiff_runtime::image::Digest;
+use std::io::{Seek as _, SeekFrom};
 use tokio::io::AsyncReadExt as _;
 use tokio_util::io::ReaderStream;
-
-use crate::error::{Body, ErrorCode, RegistryError, body};
-use crate::names::NameStore;
-use crate::ranges::parse_range;
-use crate::registry::{Registry, blocking};
-use crate::request::Repository;
 
 /// The response header with the content's digest.
 pub const DIGEST: &str = "docker-content-digest";

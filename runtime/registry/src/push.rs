@@ -1,11 +1,5 @@
 //! Blob uploads: monolithic, chunked, or mounted from another repository (OCI distribution specification, "Push").
 
-use std::time::Instant;
-
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, LOCATION, RANGE};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use skiff_runtime::image::Digest;
-
 use crate::error::{Body, ErrorCode, RegistryError, body};
 use crate::names::NameStore;
 use crate::pages::value;
@@ -14,6 +8,10 @@ use crate::ranges::{parse_content_range, received_range};
 use crate::registry::{Registry, blocking};
 use crate::request::{Repository, digest};
 use crate::uploads::{LockedUpload, check_free_space};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, LOCATION, RANGE};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use skiff_runtime::image::Digest;
+use std::time::Instant;
 
 const UPLOAD_ID: &str = "docker-upload-uuid";
 

@@ -1,17 +1,15 @@
 //! The registry's state: the blob store, the name store, uploads and pending blobs.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Instant;
-
-use skiff_runtime::ImageStore;
-use skiff_runtime::image::{Digest, ManifestClosure};
-use tokio::sync::Semaphore;
-
 use crate::error::{ErrorCode, RegistryError};
 use crate::held::PendingBlobs;
 use crate::names::{NameEntry, NameStore};
 use crate::uploads::Uploads;
+use skiff_runtime::ImageStore;
+use skiff_runtime::image::{Digest, ManifestClosure};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Semaphore;
 
 /// Maximum concurrent manifest decodings. Each may use about 40 MB.
 const DECODING_MAX: usize = 2;

@@ -1,9 +1,8 @@
 //! Parses an image registry request's method and path into a route (OCI distribution specification, "Endpoints").
 
+use crate::error::{ErrorCode, RegistryError};
 use http::Method;
 use skiff_runtime::image::{Digest, ImageName};
-
-use crate::error::{ErrorCode, RegistryError};
 
 /// The registry name of repositories without one: `HOST/v2/shop/web` is `skiff.local/shop/web` for any host.
 pub const LOCAL_REGISTRY: &str = "skiff.local";

@@ -1,19 +1,17 @@
 //! Blob upload sessions. Each belongs to a repository, accepts one request at a time, and is removed on completion, a
 //! disk error or an idle timeout.
 
+use crate::error::{Body, ErrorCode, RegistryError};
+use crate::request::LOCAL_REGISTRY;
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use parking_lot::{Mutex, MutexGuard};
+use skiff_runtime::ImageStore;
+use skiff_runtime::image::Upload;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use http_body_util::BodyExt as _;
-use skiff_runtime::ImageStore;
-use skiff_runtime::image::Upload;
 use tokio::sync::OwnedMutexGuard;
-
-use crate::error::{Body, ErrorCode, RegistryError};
-use crate::request::LOCAL_REGISTRY;
 
 /// How long an idle upload can be resumed.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -10,17 +10,15 @@
 //! is signalled or moved. The saved file remains until the second step is complete, so either can be interrupted and
 //! repeated.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-
-use serde::{Deserialize, Serialize};
-
 use super::layout::{LEAF, own_unified};
 use super::{Cgroup, read_keyed, write};
 use crate::error::{Context, Result, on};
 use crate::private;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// Holds one file per released unit. Like the cgroups, it does not survive a reboot.
 const SAVED_DIR: &str = "/run/skiff/cgroup-limits";

@@ -6,14 +6,12 @@
 //! Version 1 has no such rule: there the tree leaves systemd's units, and stays within any other cgroup that confines
 //! the caller.
 
+use super::Cgroup;
+use crate::error::{Context, Error, Result};
+use nix::unistd::{AccessFlags, access};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-
-use nix::unistd::{AccessFlags, access};
-
-use super::Cgroup;
-use crate::error::{Context, Error, Result};
 
 /// Version 1 controllers that we use.
 const V1_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "freezer", "devices"];

@@ -9,18 +9,16 @@
 pub mod handover;
 mod layout;
 
+use self::layout::{LEAF, Layout, V2_CONTROLLERS};
+use crate::error::{Context, Result, on};
+use crate::spec::{DetailedStats, Resources, Stats};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-
-use serde::{Deserialize, Serialize};
-
-use self::layout::{LEAF, Layout, V2_CONTROLLERS};
-use crate::error::{Context, Result, on};
-use crate::spec::{DetailedStats, Resources, Stats};
 
 /// A cgroup: one directory on v2, one per controller on v1.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

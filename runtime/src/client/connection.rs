@@ -1,14 +1,12 @@
 //! Client connection to a pod's helper (its shim process), carrying one request and its replies.
 
+use crate::error::{Error, Result};
+use crate::wire::{self, Decoder, Reply, Request};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
-
 use tokio::io::Interest;
 use tokio::net::UnixStream;
-
-use crate::error::{Error, Result};
-use crate::wire::{self, Decoder, Reply, Request};
 
 /// A connection that carries one request.
 pub struct Connection {

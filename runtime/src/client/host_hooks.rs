@@ -1,15 +1,14 @@
 //! Runs the hooks that belong in the host's namespaces, which the pod's helper has left.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::fd::OwnedFd;
-use std::path::Path;
-
 use super::shared::{SPEC_FILE, read_json};
 use crate::error::{Context, Result, on};
 use crate::hooks::{BUNDLE_FILE, Hooks, bundle_config};
 use crate::private;
 use crate::spec::{ContainerSpec, HookStage, PodSpec};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::path::Path;
 
 /// Makes the container's directory a bundle.
 pub fn write_bundle(pod: &PodSpec, spec: &ContainerSpec, dir: &Path) -> Result<()> {

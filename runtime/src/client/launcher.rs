@@ -1,5 +1,11 @@
 //! Starts pod helpers through the runtime's spawner process, which it starts on first use and replaces when needed.
 
+use super::program;
+use crate::error::{Context, Error, Result, on};
+use crate::helper::{HelperConfig, SPAWNER, SpawnRequest};
+use crate::wire;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use parking_lot::{Mutex, MutexGuard};
 use std::fs;
 use std::io::{self, Read};
@@ -9,14 +15,6 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-
-use super::program;
-use crate::error::{Context, Error, Result, on};
-use crate::helper::{HelperConfig, SPAWNER, SpawnRequest};
-use crate::wire;
 
 /// Time limit for a new helper to create its namespaces.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);

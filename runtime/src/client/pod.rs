@@ -1,15 +1,5 @@
 //! Pod handle: starts, inspects and removes containers through the pod's helper (its shim process).
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd, RawFd};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use tokio::sync::watch;
-
 use super::connection::Connection;
 use super::host_hooks;
 use super::launcher::HelperProcess;
@@ -25,6 +15,14 @@ use crate::spec::{
     ContainerSpec, ContainerState, DetailedStats, ExecSpec, HookStage, Phase, PodSpec, PodState, Resources, Stats,
 };
 use crate::wire::{IMAGE_VOLUMES_DIR, Reply, Request, StartRequest};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::watch;
 
 /// A pod on this host. Cheap to clone; dropping it leaves the pod running.
 #[derive(Clone)]

@@ -4,6 +4,11 @@
 //! cannot be the installed binary either, which an operator may overwrite while pods run. The copy is a file behind an
 //! overlay mount without an upper layer, whose pages the kernel can reclaim. A sealed memfd is the fallback.
 
+use crate::{private, sys};
+use nix::fcntl::{FcntlArg, OFlag, SealFlag, fcntl, openat};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::stat::Mode;
+use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -11,13 +16,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-
-use nix::fcntl::{FcntlArg, OFlag, SealFlag, fcntl, openat};
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::stat::Mode;
-use nix::sys::statvfs::statvfs;
-
-use crate::{private, sys};
 
 /// The environment variable that names a directory for the copy, which several nodes on one machine can share.
 pub const BINARY_CACHE: &str = "SKIFF_BINARY_CACHE";
@@ -139,9 +137,8 @@ pub fn executable_memfd() -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
+    use std::io::Write as _;
 
     fn content(copy: &OwnedFd) -> String {
         fs::read_to_string(sys::fd_path(copy)).unwrap()

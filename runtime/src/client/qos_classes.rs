@@ -1,12 +1,11 @@
 //! Parent cgroups of the QoS classes. A class's CPU weight is the sum of its pods' requests, so any number of pods
 //! without requests still has the minimum weight.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-
 use crate::cgroup::Cgroup;
 use crate::error::Result;
 use crate::spec::{PodSpec, Resources};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
 /// The kernel's range of CPU shares; the minimum means no request.
 const SHARES_MIN: u64 = 2;

@@ -1,13 +1,6 @@
 //! Container runtime handle: creates pods, recovers them after a restart, and cleans up those left by a process that
 //! died.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
 use super::launcher::{HelperProcess, Launcher};
 use super::limiter::ConcurrencyLimiter;
 use super::pod::Pod;
@@ -21,6 +14,12 @@ use crate::image::ImageStore;
 use crate::private;
 use crate::spec::{ContainerSpec, PodSpec};
 use crate::trash::Trash;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Records the runtime's cgroups for a later sweep.
 const CGROUP_FILE: &str = "cgroup.json";

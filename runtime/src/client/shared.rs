@@ -1,9 +1,6 @@
 //! Container runtime configuration and state shared by all handles, and functions that read or kill a pod from its
 //! on-disk records.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
 use super::launcher::Launcher;
 use super::limiter::ConcurrencyLimiter;
 use super::qos_classes::QosClasses;
@@ -11,6 +8,8 @@ use crate::cgroup::Cgroup;
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::image::ImageStore;
 use crate::trash::Trash;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 /// A container's specification in its directory.
 pub(super) const SPEC_FILE: &str = "spec.json";

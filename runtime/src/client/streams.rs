@@ -1,20 +1,18 @@
 //! Client-side I/O streams of exec and attach sessions: pipes or a terminal, connected directly to the container and
 //! bypassing the pod's shim process.
 
+use super::connection::Connection;
+use crate::error::{Error, Result};
+use crate::sys;
+use crate::wire::Reply;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
-
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
-
-use super::connection::Connection;
-use crate::error::{Error, Result};
-use crate::sys;
-use crate::wire::Reply;
 
 /// A program's output stream.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;

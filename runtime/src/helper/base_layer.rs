@@ -3,11 +3,10 @@
 //! Without it, each container creates those that its image lacks in its writable layer: up to twelve inodes on disk.
 //! The image hides the layer's entries, and a mount point that is still missing is created as usual.
 
+use crate::spec::Mount;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-
-use crate::spec::Mount;
 
 const KERNEL_DIRS: [&str; 3] = ["proc", "sys", "dev"];
 /// A layer has only those that its containers mount on, so there is one layer for each combination in use.

@@ -1,17 +1,15 @@
 //! Process forking in the helper (the per-pod shim): the fork itself, the socket on which a child reports its status
 //! until `exec`, and the pause process.
 
+use crate::sys;
+use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::socket::{AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg, socketpair};
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-
-use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::socket::{AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg, socketpair};
-
-use crate::sys;
 
 /// A pair of connected packet sockets, parent's end first.
 pub fn channel() -> io::Result<(OwnedFd, OwnedFd)> {

@@ -1,10 +1,5 @@
 //! A container's state inside the helper (the per-pod shim process): its process, pipes, log and attached clients.
 
-use std::fs;
-use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::path::Path;
-
 use super::attached::AttachedClient;
 use super::channel::{channel, fork_into};
 use super::init::{self, Stdio};
@@ -13,6 +8,10 @@ use super::sandbox::Sandbox;
 use crate::spec::{ContainerState, Phase, PodSpec};
 use crate::sys;
 use crate::wire::StartRequest;
+use std::fs;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::path::Path;
 
 pub struct Container {
     pub request: StartRequest,

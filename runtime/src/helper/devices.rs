@@ -4,15 +4,14 @@
 //! OS installers and programs that chroot create their own `null` node. cgroup v1 takes a list (kernel documentation,
 //! "Device Whitelist Controller"), v2 an eBPF program (cgroup-v2, "Device controller").
 
+use crate::cgroup::Cgroup;
+use crate::spec::Device;
+use crate::sys;
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
-
-use crate::cgroup::Cgroup;
-use crate::spec::Device;
-use crate::sys;
 
 /// Major and minor numbers of null, zero, full, random, urandom, tty, ptmx, net/tun, and all pseudo-terminals, which
 /// can only be opened through their devpts. Creating an interface with tun needs `CAP_NET_ADMIN`.

@@ -1,15 +1,14 @@
 //! Exec: a process started in a running container, tied to the connection that requested it.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-
 use super::channel::{channel, fork_into};
 use super::container::Container;
 use super::init;
 use super::user_namespace::UserNamespace;
 use crate::spec::{ExecSpec, PodSpec};
 use crate::sys;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 /// Maximum number of scans of a session for newly forked processes.
 const KILL_ROUNDS_MAX: usize = 16;

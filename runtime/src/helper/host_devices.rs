@@ -3,13 +3,12 @@
 //! Binding the host's `/dev` instead would leave every mount point below it, such as `/dev/termination-log`, on the
 //! host.
 
+use nix::mount::{MsFlags, mount};
+use nix::sys::stat::{Mode, SFlag, mknod};
 use std::fs::{self, DirEntry, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, symlink};
 use std::path::Path;
-
-use nix::mount::{MsFlags, mount};
-use nix::sys::stat::{Mode, SFlag, mknod};
 
 /// Entries of `/dev` of which a container has its own.
 const PRIVATE_ENTRIES: [&str; 4] = ["console", "pts", "shm", "mqueue"];

@@ -1,16 +1,14 @@
 //! Container process credentials: user and groups resolved from the image's files, capabilities and no_new_privs.
 
+use crate::spec::Security;
+use crate::sys;
+use caps::{CapSet, Capability, CapsHashSet};
+use nix::fcntl::OFlag;
+use nix::unistd::{Gid, Uid, getresgid, getresuid, setgroups, setresgid, setresuid};
 use std::fs;
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::path::Path;
-
-use caps::{CapSet, Capability, CapsHashSet};
-use nix::fcntl::OFlag;
-use nix::unistd::{Gid, Uid, getresgid, getresuid, setgroups, setresgid, setresuid};
-
-use crate::spec::Security;
-use crate::sys;
 
 /// Docker's default capabilities, which images expect.
 const DEFAULT: [Capability; 14] = [

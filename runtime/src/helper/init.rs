@@ -8,17 +8,6 @@
 //! change clears it. A custom seccomp profile is installed right before `exec`, because it was written for the program
 //! and need not allow any of this setup.
 
-use std::convert::Infallible;
-use std::ffi::CString;
-use std::fs;
-use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::path::Path;
-
-use nix::sched::{CloneFlags, unshare};
-use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction, sigprocmask};
-use nix::sys::stat::Mode;
-
 use super::identity;
 use super::sandbox::Sandbox;
 use super::user_namespace::{self, UserNamespace};
@@ -28,6 +17,15 @@ use crate::profile::SeccompProfile;
 use crate::spec::{ContainerSpec, DEFAULT_PATH, ExecSpec, HookStage, PodSpec, Rlimit, Security, merge_env};
 use crate::sys;
 use crate::wire::{self, StartRequest};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction, sigprocmask};
+use nix::sys::stat::Mode;
+use std::convert::Infallible;
+use std::ffi::CString;
+use std::fs;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::path::Path;
 
 /// The initial umask of programs, as in other runtimes (OCI runtime specification, `user.umask`).
 const UMASK: libc::mode_t = 0o022;

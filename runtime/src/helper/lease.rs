@@ -1,13 +1,12 @@
 //! Enforces a pod's fencing lease in its shim process: the containers run until a deadline, and are then frozen or
 //! killed so that a replacement can start safely.
 
-use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-
 use super::watchdog::Watchdog;
 use crate::cgroup::Cgroup;
 use crate::spec::LeaseState;
 use crate::sys;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 enum Phase {
     /// The containers run without a lease.

@@ -1,11 +1,10 @@
 //! Container log files in the CRI format, with rotation. Each line has a timestamp, the stream, and `F` (full) or `P`
 //! (partial). When a file is full, older ones are renumbered.
 
+use crate::spec::LogSpec;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
-
-use crate::spec::LogSpec;
 
 /// Longer lines are split into partial lines.
 pub const LINE_BYTES_MAX: usize = 16 * 1024;

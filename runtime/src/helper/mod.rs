@@ -24,22 +24,20 @@ mod spawner;
 mod user_namespace;
 mod watchdog;
 
-use std::fs;
-use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::path::Path;
-
-use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, setns, unshare};
-
 use crate::error::{Context, Result, on};
 use crate::spec::PodSpec;
 use crate::{sys, sysctl};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
 pub use record::{HelperConfig, HelperRecord, RECORD_FILE};
 use record::{SHM_DIR, state_dir};
 pub use seccomp::restricted_calls;
 use spawner::Spawned;
 pub use spawner::{SPAWNER, SpawnRequest};
+use std::fs;
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
 
 /// The pod's specification and cgroups, written before the helper starts.
 pub const CONFIG_FILE: &str = "pod.json";

@@ -5,16 +5,6 @@
 //! descriptor, so a concurrent rename cannot redirect it. The few nodes in `/dev` are bind-mounted from the host one by
 //! one. Other device files are `nodev`, except among the container's own files when a device filter is active.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::Path;
-
-use nix::fcntl::{AtFlags, OFlag};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, setns};
-use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
-
 use super::record::{SHM_DIR, state_dir};
 use super::sandbox::Sandbox;
 use super::user_namespace::{UserNamespace, as_root_of};
@@ -25,6 +15,14 @@ use crate::overlay::{Overlay, create_upper_dirs};
 use crate::spec::{Mount, PodSpec};
 use crate::sys::{self, EntryKind};
 use crate::wire::{IMAGE_VOLUMES_DIR, ROOT_DIR, StartRequest};
+use nix::fcntl::{AtFlags, OFlag};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, setns};
+use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::Path;
 
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 const LINKS: [(&str, &str); 5] = [

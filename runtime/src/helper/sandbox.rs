@@ -1,8 +1,7 @@
 //! Pod sandbox: the Linux namespace handles that the per-pod shim process needs to create containers.
 
-use std::os::fd::OwnedFd;
-
 use super::user_namespace::UserNamespace;
+use std::os::fd::OwnedFd;
 
 /// The namespaces used while setting up a container, besides its own.
 pub struct Sandbox {

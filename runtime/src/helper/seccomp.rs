@@ -5,9 +5,8 @@
 //! return `EPERM` unless a granted capability covers them. `clone3` returns `ENOSYS`, because its flags are in memory
 //! that no filter can inspect.
 
-use caps::{Capability, CapsHashSet};
-
 use crate::profile::{Denial, SeccompProfile};
+use caps::{Capability, CapsHashSet};
 
 /// Flags of `clone` that create namespaces.
 const NAMESPACES: libc::c_int = libc::CLONE_NEWNS

@@ -4,16 +4,6 @@
 //! It is single-threaded and blocks only in `poll`. Requests change containers, and each change is sent to watching
 //! connections as a full state snapshot.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::net::UnixListener;
-use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-
 use super::channel::{Packet, pause};
 use super::container::Container;
 use super::exec::Exec;
@@ -24,6 +14,14 @@ use crate::error::{Context, Result, on};
 use crate::spec::{ExecSpec, Phase, PodState};
 use crate::sys;
 use crate::wire::{self, Decoder, Reply, Request, StartRequest};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixListener;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 
 /// One client.
 struct Connection {

@@ -5,17 +5,15 @@
 //! runtime's process (`CLONE_PARENT`), so they never depend on it. Between requests it creates the next pod's network
 //! namespace.
 
+use crate::cgroup::Cgroup;
+use crate::sys;
+use crate::wire::Decoder;
+use nix::sched::{CloneFlags, setns, unshare};
+use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
-
-use nix::sched::{CloneFlags, setns, unshare};
-use serde::{Deserialize, Serialize};
-
-use crate::cgroup::Cgroup;
-use crate::sys;
-use crate::wire::Decoder;
 
 /// The `argv[0]` that makes the binary run as a spawner. `argv[1]` is the helpers' cgroup as JSON, `argv[2]` is padding
 /// that leaves space for a helper's command line, and requests arrive on descriptor 0.

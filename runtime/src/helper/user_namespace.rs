@@ -5,6 +5,11 @@
 //! last, and then cannot undo any mount. Images and volumes use ID-mapped mounts, so nothing that outlives the pod
 //! depends on its range. The range is therefore only a lock held by the helper, and needs no record.
 
+use crate::sys;
+use caps::CapSet;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::sched::{CloneFlags, setns};
+use nix::unistd::{Gid, Pid, Uid, setfsgid, setfsuid, setgroups, setresgid, setresuid};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read, Write};
@@ -12,13 +17,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-
-use caps::CapSet;
-use nix::fcntl::{FcntlArg, fcntl};
-use nix::sched::{CloneFlags, setns};
-use nix::unistd::{Gid, Pid, Uid, setfsgid, setfsuid, setgroups, setresgid, setresuid};
-
-use crate::sys;
 
 /// Number of user ids, and of group ids, per pod.
 pub const IDS: u32 = 1 << 16;

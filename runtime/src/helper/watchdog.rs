@@ -4,18 +4,16 @@
 //! The two share the deadline, and the first to replace it wins: the helper with a later one, or the watchdog with
 //! [`EXPIRED`].
 
+use crate::cgroup::Cgroup;
+use crate::sys;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
 use std::ffi::c_int;
 use std::fs;
 use std::io;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::Pid;
-
-use crate::cgroup::Cgroup;
-use crate::sys;
 
 const EXPIRED: u64 = 0;
 

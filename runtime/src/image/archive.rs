@@ -3,13 +3,6 @@
 //! Entries may come in any order, so all are first extracted next to the store. Then `index.json` (OCI image layout),
 //! or else `manifest.json` (the older Docker format), identifies them.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
-
-use serde::Deserialize;
-
 use super::digest::{Digest, Hashing};
 use super::layer::guard::{CONTENT_BYTES_MAX, TarGuard};
 use super::layer::unpack::decompress;
@@ -20,6 +13,11 @@ use super::store::index::ImageRecord;
 use super::{CONFIG_TYPE, ConfigBlob, Descriptor, INDEX_TYPE, LAYER_TYPE, MANIFEST_TYPE, Manifest};
 use crate::error::{Context, Error, Result, on};
 use crate::sys;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 /// Maximum number of entries: an image has at most 127 layers, and an archive holds a few images.
 const ENTRIES_MAX: usize = 100_000;

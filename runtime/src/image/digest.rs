@@ -1,11 +1,9 @@
 //! SHA-256 content digests (`sha256:` and 64 hexadecimal digits), and streaming verification.
 
-use std::io::{self, Read, Write};
-
+use crate::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-
-use crate::error::{Error, Result};
+use std::io::{self, Read, Write};
 
 /// A SHA-256 digest in OCI notation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

@@ -32,11 +32,9 @@ pub use store::index::{ImageRecord, LayerRecord, PullAccess};
 pub use store::packed::{ImageSummary, ManifestContent};
 pub use store::upload::Upload;
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
 use crate::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// An image's execution parameters. Field names are those of the OCI image configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

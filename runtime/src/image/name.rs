@@ -3,10 +3,9 @@
 //! The first part is a registry if it has a dot or a colon, or is `localhost`. The grammar is that of the OCI
 //! distribution specification ("Pulling manifests").
 
-use std::fmt;
-
 use super::digest::Digest;
 use crate::error::{Error, Result};
+use std::fmt;
 
 const DEFAULT_REGISTRY: &str = "docker.io";
 

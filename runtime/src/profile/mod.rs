@@ -11,7 +11,6 @@ mod syscalls;
 use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
 use syscalls::LAST_KNOWN;
 
 /// Field offsets in `seccomp_data` (seccomp(2)).

@@ -1,13 +1,11 @@
 //! Container confinement tests with untrusted images, volumes and specs, based on published container runtime
 //! advisories.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-
+use super::fixture::{Fixture, Test, ensure_that, equal, shell_image, with_fixture};
 use libtest_mimic::Failed;
 use skiff_runtime::{ContainerSpec, Device, ImageBuilder, ImageConfig, Mount, Pod, PodSpec, Security};
-
-use super::fixture::{Fixture, Test, ensure_that, equal, shell_image, with_fixture};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 pub const TESTS: &[Test] = &[
     ("confinement::kernel_mount_points_must_be_directories", kernel_mount_points_must_be_directories),

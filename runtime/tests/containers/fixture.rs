@@ -1,13 +1,12 @@
 //! Test fixture: a runtime with one image in a temporary directory, removed even if the test fails.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use libtest_mimic::Failed;
 use skiff_runtime::{
     ContainerSpec, ContainerState, ExecSpec, ImageBuilder, ImageConfig, LogSpec, Phase, Pod, PodSpec, Runtime,
     RuntimeConfig,
 };
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::AsyncReadExt;
 
 pub const IMAGE: &str = "localhost/shell:v1";

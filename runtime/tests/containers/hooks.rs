@@ -1,13 +1,11 @@
 //! OCI hooks: their order, state, namespaces, privileges, failures and timeouts.
 
-use std::fs;
-
+use super::fixture::{Test, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use skiff_runtime::HookStage::{self, *};
 use skiff_runtime::{Hook, Mount};
-
-use super::fixture::{Test, ensure_that, equal, with_fixture};
+use std::fs;
 
 pub const TESTS: &[Test] = &[
     ("hooks::run_in_order_in_their_namespaces", run_in_order_in_their_namespaces),

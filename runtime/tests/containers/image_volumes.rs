@@ -1,11 +1,9 @@
 //! The `VOLUME` paths of images: directories of the host that start with the image's files.
 
-use std::fs;
-
+use super::fixture::{Fixture, Test, ensure_that, equal, shell_image, with_fixture};
 use libtest_mimic::Failed;
 use skiff_runtime::{ContainerSpec, ImageConfig, Mount, PodSpec};
-
-use super::fixture::{Fixture, Test, ensure_that, equal, shell_image, with_fixture};
+use std::fs;
 
 pub const TESTS: &[Test] = &[
     ("image_volumes::can_hold_an_overlay", can_hold_an_overlay),

@@ -1,15 +1,13 @@
 //! Image store tests: import, export, tags, garbage collection and pulls from a registry on 127.0.0.1.
 
+use super::fixture::{IMAGE, Test, ensure_that, equal, with_fixture};
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Credentials, Digest, ImageName};
+use skiff_runtime::{Error, ImageBuilder, ImageStore};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-use libtest_mimic::Failed;
-use skiff_runtime::image::{Credentials, Digest, ImageName};
-use skiff_runtime::{Error, ImageBuilder, ImageStore};
-
-use super::fixture::{IMAGE, Test, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("images::export_import_round_trip", export_import_round_trip),

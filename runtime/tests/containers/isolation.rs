@@ -1,13 +1,11 @@
 //! Isolation tests: a container cannot reach an exec process during setup, kernel files through a volume, or host
 //! mounts unless configured.
 
-use std::path::Path;
-
+use super::fixture::{Test, ensure_that, equal, wait_until_running, with_fixture};
 use libtest_mimic::Failed;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skiff_runtime::{ExecSpec, Mount, PodSpec, Security};
-
-use super::fixture::{Test, ensure_that, equal, wait_until_running, with_fixture};
+use std::path::Path;
 
 pub const TESTS: &[Test] = &[
     ("isolation::exec_process_cannot_be_inspected", exec_process_cannot_be_inspected),

@@ -1,11 +1,10 @@
 //! Container and pod lifecycle tests: start, output, exit, exec, attach, recovery and termination.
 
+use super::fixture::{Test, ensure_that, equal, wait_until_running, with_fixture};
 use libtest_mimic::Failed;
 use nix::sys::signal::Signal;
 use skiff_runtime::{ContainerSpec, ExecSpec, LogSpec, Mount, PodSpec, Resources, Runtime, RuntimeConfig, boottime_ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use super::fixture::{Test, ensure_that, equal, wait_until_running, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("lifecycle::exit_codes_and_output", exit_codes_and_output),

@@ -1,9 +1,8 @@
 //! Container privilege tests: users, capabilities and seccomp.
 
+use super::fixture::{Test, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_runtime::Security;
-
-use super::fixture::{Test, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[("privileges::users_capabilities_and_syscalls", users_capabilities_and_syscalls)];
 

@@ -1,9 +1,8 @@
 //! A container's processes: nested cgroups, limits, OOM kills, signals, the console and the keyring.
 
+use super::fixture::{Test, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_runtime::{PodSpec, Resources, Rlimit};
-
-use super::fixture::{Test, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("processes::exec_and_kill_reach_nested_cgroups", exec_and_kill_reach_nested_cgroups),

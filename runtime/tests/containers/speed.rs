@@ -1,9 +1,8 @@
 //! Checks that a short-lived pod is not slowed down by polling. `tests/bench` measures its latency.
 
+use super::fixture::{Test, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_test_support::with_stopped_clock;
-
-use super::fixture::{Test, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[("speed::start_and_exit_wait_for_no_timer", start_and_exit_wait_for_no_timer)];
 

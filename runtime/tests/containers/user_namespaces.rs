@@ -1,12 +1,10 @@
 //! User namespace tests: root in the pod is unprivileged on the host.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-
+use super::fixture::{Fixture, Test, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_runtime::{Mount, PodSpec, Security};
-
-use super::fixture::{Fixture, Test, ensure_that, equal, with_fixture};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 pub const TESTS: &[Test] = &[
     ("user_namespaces::is_root_inside_pod", is_root_inside_pod),

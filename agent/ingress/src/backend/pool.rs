@@ -1,21 +1,5 @@
 //! Backend connection pool, with power-of-two-choices load balancing.
 
-use parking_lot::Mutex;
-use skiff_daemon::errors::error_chain;
-use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-
-use http::header::HOST;
-use http::uri::{Authority, Scheme};
-use http::{Request, Response, Uri, Version};
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-
 use crate::backend::http1::body::PodBody;
 use crate::backend::http1::connection::{Connection, IdleConnections, Stream};
 use crate::backend::http1::exchange;
@@ -26,6 +10,20 @@ use crate::request::upload::{Upload, with_head_of};
 use crate::routing::table::BackendProtocol;
 use crate::tls::connector::Connector;
 use crate::tls::trust::WithId;
+use http::header::HOST;
+use http::uri::{Authority, Scheme};
+use http::{Request, Response, Uri, Version};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use skiff_daemon::errors::error_chain;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 /// Connect timeout. In-cluster pods accept immediately, so another pod is tried after this.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

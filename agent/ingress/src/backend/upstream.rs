@@ -1,15 +1,13 @@
 //! The pods for one request, and the retry policy. A request goes to the next pod after an error or a timeout, unless
 //! it may have arrived and must not arrive twice. Source: NGINX documentation, `proxy_next_upstream`.
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use http::StatusCode;
-use skiff_routing::annotations::Retries;
-
 use crate::backend::pool::{BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
 use crate::request::response::LocalReply;
 use crate::routing::table::{Backend, BackendProtocol};
+use http::StatusCode;
+use skiff_routing::annotations::Retries;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 /// A Service's endpoints, with the protocol and TLS settings for this request.
 pub struct Upstream<'t> {

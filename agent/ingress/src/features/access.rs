@@ -3,16 +3,6 @@
 //!
 //! Source: ingress-nginx user guide, "Annotations"; NGINX documentation, `auth_request` and `satisfy`.
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use http::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderName, HeaderValue, SET_COOKIE, WWW_AUTHENTICATE};
-use http::uri::PathAndQuery;
-use http::{HeaderMap, Request, StatusCode, response};
-use skiff_routing::annotations::{BasicAuth, ExternalAuth};
-use skiff_routing::{BackendTls, Target};
-use skiff_types::cidr::Cidr;
-
 use crate::backend::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, Pool};
 use crate::features::clients::IngressState;
 use crate::features::variables::{Variables, path_groups};
@@ -24,6 +14,14 @@ use crate::routing::annotated::Annotated;
 use crate::routing::budget::Matcher;
 use crate::routing::site::{RouteRule, Site};
 use crate::routing::table::{BackendProtocol, Table};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderName, HeaderValue, SET_COOKIE, WWW_AUTHENTICATE};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Request, StatusCode, response};
+use skiff_routing::annotations::{BasicAuth, ExternalAuth};
+use skiff_routing::{BackendTls, Target};
+use skiff_types::cidr::Cidr;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 

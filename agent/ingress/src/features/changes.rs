@@ -1,20 +1,18 @@
 //! Applies a rule's annotations to one request: limits, access checks and redirects first, then the changes to the
 //! request and its response.
 
-use std::net::SocketAddr;
-use std::time::Instant;
-
-use http::header::{AUTHORIZATION, HeaderMap, HeaderValue, SET_COOKIE};
-use http::uri::PathAndQuery;
-use http::{Response, StatusCode, request};
-use skiff_routing::annotations::Behavior;
-
 use crate::backend::pool::ConnectTimeout;
 use crate::features::access::{Check, Grant};
 use crate::features::clients::Slot;
 use crate::request::headers;
 use crate::request::response::LocalReply;
 use crate::routing::annotated::{hashed_pod, session_cookie, session_pod};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue, SET_COOKIE};
+use http::uri::PathAndQuery;
+use http::{Response, StatusCode, request};
+use skiff_routing::annotations::Behavior;
+use std::net::SocketAddr;
+use std::time::Instant;
 
 /// How an admitted request is forwarded.
 pub struct Changes<'t> {

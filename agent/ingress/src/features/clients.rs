@@ -1,17 +1,15 @@
 //! The proxy's state for each annotated Ingress on this node: rate limits per client address, verified passwords and
 //! the address of the authentication server. Each Ingress has its own, so one tenant cannot evict another's entries.
 
+use crate::features::passwords;
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
+use skiff_routing::annotations::Limits;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use ring::digest::{SHA256, digest};
-use skiff_routing::annotations::Limits;
 use tokio::sync::Semaphore;
-
-use crate::features::passwords;
 
 const CLIENTS_MAX: usize = 16_384;
 const VERIFIED_MAX: usize = 1024;

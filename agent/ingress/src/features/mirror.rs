@@ -3,20 +3,18 @@
 //!
 //! Source: Gateway API reference, `HTTPRequestMirrorFilter`.
 
+use crate::backend::pool::{InFlightGuard, PodEndpoint};
+use crate::request::upload::{Upload, with_head_of};
+use crate::routing::table::BackendProtocol;
+use http::Request;
+use hyper::body::Body as _;
+use skiff_routing::Mirror;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-
-use http::Request;
-use hyper::body::Body as _;
-use skiff_routing::Mirror;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-
-use crate::backend::pool::{InFlightGuard, PodEndpoint};
-use crate::request::upload::{Upload, with_head_of};
-use crate::routing::table::BackendProtocol;
 
 /// Per-node limits on mirrored requests in flight and on their buffered bytes.
 const COPIES_MAX: usize = 512;

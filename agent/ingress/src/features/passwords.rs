@@ -5,15 +5,14 @@
 //!
 //! Source: NGINX documentation, `auth_basic_user_file`; Apache documentation, "Password Formats".
 
-use std::collections::BTreeMap;
-use std::fmt;
-
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use k8s_openapi::api::core::v1::Secret;
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use sha_crypt::{PasswordVerifier as _, ShaCrypt};
+use std::collections::BTreeMap;
+use std::fmt;
 use subtle::ConstantTimeEq as _;
 
 /// Tenants choose the hashes, and any client can make the node compute one. These take about a second.

@@ -1,11 +1,10 @@
 //! Copies a streaming HTTP request body for request mirroring. The original never waits: a copy that lags too far is
 //! aborted.
 
-use std::sync::Arc;
-use std::task::{Context, Poll};
-
 use bytes::Bytes;
 use hyper::body::Frame;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Maximum bytes buffered for one copy.

@@ -1,20 +1,18 @@
 //! Expands the NGINX variables in annotation values for one request, and rewrites paths with them.
 
-use std::net::IpAddr;
-use std::ops::Range;
-
-use http::header::{HeaderMap, HeaderValue};
-use http::uri::PathAndQuery;
-use http::{Method, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use skiff_routing::annotations::{Piece, Template};
-
 use crate::request::request_target::{RequestTarget, bad_request, has_dot_segments};
 use crate::request::response::LocalReply;
 use crate::routing::annotated::cookie;
 use crate::routing::budget::{Budget, Matcher, Overloaded};
 use crate::routing::denied::decoded;
 use crate::routing::site::RouteRule;
+use http::header::{HeaderMap, HeaderValue};
+use http::uri::PathAndQuery;
+use http::{Method, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use skiff_routing::annotations::{Piece, Template};
+use std::net::IpAddr;
+use std::ops::Range;
 
 const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'\\');
 const NOT_IN_PATH: &AsciiSet = &NOT_IN_URL.add(b'#').add(b'%').add(b'?').add(b'{').add(b'}').add(b'|').add(b'^');

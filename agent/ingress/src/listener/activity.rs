@@ -4,7 +4,6 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
-
 use tokio::time::Instant;
 
 /// Tracks the requests in flight on one connection.

@@ -8,7 +8,6 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 
 /// The size of a TLS record. Larger writes bypass the buffer.

@@ -2,25 +2,6 @@
 //!
 //! Slow clients are limited by the header timeout, header size, handshake timeout and idle timeout.
 
-use std::convert::Infallible;
-use std::io;
-use std::net::IpAddr;
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-
-use http::header::{CONNECTION, HeaderValue};
-use http::{Request, StatusCode};
-use hyper::body::{Body as _, Incoming};
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use skiff_routing::{Protocol, Transport};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::timeout;
-use tokio_rustls::StartHandshake;
-
 use crate::backend::http1::inbound::Inbound;
 use crate::backend::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
 use crate::features::filters;
@@ -35,6 +16,23 @@ use crate::request::{forwarded, relay};
 use crate::routing::routes::ListenPort;
 use crate::tls::accept;
 use crate::tls::trust::{ClientCertificate, Verifier};
+use http::header::{CONNECTION, HeaderValue};
+use http::{Request, StatusCode};
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skiff_routing::{Protocol, Transport};
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+use tokio_rustls::StartHandshake;
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request headers.

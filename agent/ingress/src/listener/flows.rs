@@ -5,28 +5,26 @@
 //! connections, and the longest-idle flow is evicted at that limit. A source with a quarter of the flows evicts only
 //! its own.
 
+use crate::features::filters;
+use crate::listener::udp::{DATAGRAM_BYTES_MAX, UdpEndpoints, UdpPort};
+use crate::routing::routes::ListenPort;
+use crate::routing::table::Table;
+use nix::errno::Errno;
+use nix::sys::socket::{MsgFlags, send};
 use parking_lot::{Mutex, MutexGuard};
+use rand::seq::IndexedRandom as _;
+use skiff_daemon::limiter::source_of;
+use skiff_routing::Action;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-
-use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, send};
-use rand::seq::IndexedRandom as _;
-use skiff_daemon::limiter::source_of;
-use skiff_routing::Action;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-
-use crate::features::filters;
-use crate::listener::udp::{DATAGRAM_BYTES_MAX, UdpEndpoints, UdpPort};
-use crate::routing::routes::ListenPort;
-use crate::routing::table::Table;
 
 /// Idle timeout of a flow.
 const IDLE_MS_MAX: u64 = 60_000;

@@ -3,13 +3,12 @@
 //! hyper creates a sleep for each request. Here they all postpone one Tokio timer, which needs neither the lock of the
 //! timer wheel nor a system call to wake the runtime.
 
+use hyper::rt::{Sleep, Timer};
 use parking_lot::{Mutex, MutexGuard};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-
-use hyper::rt::{Sleep, Timer};
 
 /// Supports one sleep at a time: a new one replaces the deadline of the last.
 #[derive(Clone)]

@@ -1,20 +1,6 @@
 //! The Ingress proxy server: binds the ports that have routes, accepts connections and drains them on shutdown. A port
 //! in use is reported and retried.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use nix::sys::socket::{setsockopt, sockopt};
-use skiff_daemon::tasks::{self, TaskResult, Tasks};
-use skiff_routing::{Report, Transport};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
-use tokio::time::timeout;
-
 use crate::backend::pool::Pool;
 use crate::features::clients::IngressStates;
 use crate::features::mirror::Mirrors;
@@ -34,6 +20,18 @@ use crate::routing::routes::ListenPort;
 use crate::routing::site::Site;
 use crate::routing::table::Table;
 use crate::tls::accept;
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_routing::{Report, Transport};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::time::timeout;
 
 /// Retry interval for a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);

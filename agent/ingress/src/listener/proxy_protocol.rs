@@ -1,10 +1,9 @@
 //! PROXY protocol parser: recovers the client address behind a load balancer. Source: HAProxy's "The PROXY protocol",
 //! versions 1 and 2.
 
+use ppp::{HeaderResult, v1, v2};
 use std::net::IpAddr;
 use std::sync::Arc;
-
-use ppp::{HeaderResult, v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// Whether an address is a trusted load balancer. Such peers must send the header, and no other peer's header is

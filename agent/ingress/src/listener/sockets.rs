@@ -3,13 +3,12 @@
 //! Both processes then hold the same kernel socket, so no queued connection or datagram is lost. `SO_REUSEPORT` cannot
 //! do that: closing one socket of a group resets its accept queue.
 
+use nix::sys::socket::{SockType, SockaddrStorage, getsockname, getsockopt, setsockopt, sockopt};
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::sync::{Arc, Weak};
-
-use nix::sys::socket::{SockType, SockaddrStorage, getsockname, getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Sockets inherited from the previous process, and sockets in use. Clones share the same sets.

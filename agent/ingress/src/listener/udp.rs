@@ -3,19 +3,17 @@
 //!
 //! Source: ip(7), `IP_PKTINFO`; RFC 3542, section 6.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd as _, OwnedFd};
-
+use crate::listener::sockets::{Registration, Sockets};
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
     self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage,
     setsockopt, sockopt,
 };
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
-
-use crate::listener::sockets::{Registration, Sockets};
 
 /// Upper bound on the size of a datagram.
 pub const DATAGRAM_BYTES_MAX: usize = 64 << 10;

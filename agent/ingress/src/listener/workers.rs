@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
-
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 

@@ -3,13 +3,12 @@
 //! The stream would otherwise be reset right after an early response. RFC 9113, section 8.1 allows that, but clients
 //! such as curl 7 then report an error instead of the response.
 
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-
-use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::timeout;
 
 /// Input is discarded until the client pauses for the first time, and for at most the second. Both are as in nginx.

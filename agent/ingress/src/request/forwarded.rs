@@ -1,10 +1,9 @@
 //! Reads what a trusted proxy in front reports about its client in `X-Forwarded-*` headers.
 
-use std::net::{IpAddr, SocketAddr};
-
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
 use skiff_types::cidr::Cidr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The valid values of the headers.
 #[derive(Debug, Default, PartialEq)]

@@ -2,17 +2,14 @@
 //!
 //! Source: RFC 9110, section 7.6.1 ("Connection"); RFC 9113, section 8.2.3 (cookies).
 
-use std::net::IpAddr;
-
-use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
-
-use skiff_routing::Transport;
-use skiff_types::cidr::Cidr;
-
 use crate::listener::quota::Charge;
 use crate::request::forwarded::Forwarded;
 use crate::routing::routes::ListenPort;
 use crate::tls::trust::ClientCertificate;
+use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
+use skiff_routing::Transport;
+use skiff_types::cidr::Cidr;
+use std::net::IpAddr;
 
 /// The beginning of the content type of gRPC.
 pub const GRPC: &[u8] = b"application/grpc";

@@ -1,18 +1,5 @@
 //! HTTP reverse proxy: routes one request, applies filters and forwards it to a pod.
 
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY};
-use http::{Method, Request, Response, StatusCode, Uri, Version};
-use hyper::body::Body as _;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
-use tokio::sync::watch;
-
 use crate::backend::http1::body::PodBody;
 use crate::backend::pool::{InFlightGuard, Pool, SendError};
 use crate::backend::upstream::{Attempts, Upstream, gateway_timeout};
@@ -37,6 +24,17 @@ use crate::routing::budget::Matcher;
 use crate::routing::ingresses::CHALLENGES;
 use crate::routing::site::{RouteRule, Site};
 use crate::routing::table::{BackendProtocol, Table};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY};
+use http::{Method, Request, Response, StatusCode, Uri, Version};
+use hyper::body::Body as _;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The start of the proxy's own 404 response. `skiff compose up` tells it from an application's by this, also on nodes
 /// of earlier releases.

@@ -3,18 +3,6 @@
 //! It shares routing, retries and the pool with the general path, but builds no header maps and no future for each
 //! request. At the first request that needs more, the connection moves to hyper with that request unread.
 
-use std::future::poll_fn;
-use std::io::{self, Write as _};
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
-
-use bytes::{Buf as _, Bytes};
-use http::{HeaderValue, Method, StatusCode};
-use hyper::body::Body as _;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::{Instant, Sleep};
-
 use crate::backend::http1::body::PodBody;
 use crate::backend::http1::connection::Input;
 use crate::backend::http1::exchange::read_head;
@@ -25,6 +13,16 @@ use crate::request::headers::ClientInfo;
 use crate::request::proxy::{PlainRoute, Proxy, log_failure};
 use crate::request::response::LocalReply;
 use crate::request::simple::{self, Routable, SimpleRequest};
+use bytes::{Buf as _, Bytes};
+use http::{HeaderValue, Method, StatusCode};
+use hyper::body::Body as _;
+use std::future::poll_fn;
+use std::io::{self, Write as _};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, Sleep};
 
 /// Data up to this size is copied behind what precedes it, so that a short response is one write.
 const COPY_BYTES_MAX: usize = 8 << 10;

@@ -1,10 +1,9 @@
 //! Extracts and validates a request's host and path, for HTTP/1 and HTTP/2.
 
+use crate::request::response::LocalReply;
 use http::header::{HOST, HeaderValue, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery};
 use http::{Method, Request, StatusCode, Version};
-
-use crate::request::response::LocalReply;
 
 /// The host and path of a request.
 pub struct RequestTarget {

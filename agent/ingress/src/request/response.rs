@@ -1,17 +1,15 @@
 //! Responses to clients: a streamed backend body, or a plain-text error from the proxy.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
-use http::{Response, StatusCode};
-use hyper::body::{Body, Frame, SizeHint};
-
 use crate::backend::http1::body::PodBody;
 use crate::backend::pool::InFlightGuard;
 use crate::listener::activity::ActivityGuard;
 use crate::routing::budget::Overloaded;
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
+use http::{Response, StatusCode};
+use hyper::body::{Body, Frame, SizeHint};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 /// A response body.
 pub enum ResponseBody {

@@ -3,18 +3,16 @@
 //! A request is simple if it has arrived completely, and has no header that needs more than to be copied or removed.
 //! Nothing is rejected here: every other request, valid or not, goes to hyper.
 
-use std::io::Write as _;
-use std::mem::MaybeUninit;
-use std::time::SystemTime;
-
-use http::header::HOST;
-use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
-
 use crate::backend::http1::decoder::{Decoder, FIELDS_MAX, number};
 use crate::backend::http1::response::{Head, list};
 use crate::request::headers::{self, ClientInfo};
 use crate::request::request_target::RequestTarget;
 use crate::request::response::LocalReply;
+use http::header::HOST;
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use std::io::Write as _;
+use std::mem::MaybeUninit;
+use std::time::SystemTime;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 

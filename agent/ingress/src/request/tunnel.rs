@@ -1,14 +1,12 @@
 //! Copies bytes between a client and a pod after an HTTP upgrade, until both have closed or neither has sent anything
 //! for too long.
 
+use crate::listener::activity::Activity;
+use bytes::BytesMut;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-
-use crate::listener::activity::Activity;
 
 const BUFFER_BYTES: usize = 8 << 10;
 

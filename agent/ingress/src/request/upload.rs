@@ -1,22 +1,20 @@
 //! Wrapper for proxied request bodies: enforces the size limit, tracks upload progress and copies data for request
 //! mirroring.
 
+use crate::features::tee::{TeeReceiver, TeeSender, tee};
+use crate::request::client_body::ClientBody;
+use crate::request::headers;
+use bytes::{Buf as _, Bytes};
+use http::Request;
+use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-
-use bytes::{Buf as _, Bytes};
-use http::Request;
-use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-
-use crate::features::tee::{TeeReceiver, TeeSender, tee};
-use crate::request::client_body::ClientBody;
-use crate::request::headers;
 
 /// A body up to this size can be read before it is sent.
 pub const BUFFERED_BYTES_MAX: u64 = 64 << 10;

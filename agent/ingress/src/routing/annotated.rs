@@ -2,14 +2,12 @@
 //!
 //! Affinity needs no state: the cookie is a hash of the pod's address, so every node reads it the same way.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
+use crate::routing::budget::{Budget, Matcher, Overloaded};
 use http::header::{COOKIE, HeaderMap, HeaderValue};
 use skiff_routing::annotations::{Affinity, AuthUrl, Behavior, Canary, cookie_attribute};
 use skiff_routing::{AltName, Authorities, BackendTls, Port, Target};
-
-use crate::routing::budget::{Budget, Matcher, Overloaded};
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 #[derive(Debug, PartialEq)]
 pub struct Annotated {

@@ -5,11 +5,10 @@
 //! starts again on another thread, where each namespace has one turn at a time.
 
 use parking_lot::Mutex;
+use skiff_routing::Pattern;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use skiff_routing::Pattern;
 
 const INLINE_STEPS_MAX: usize = 20_000;
 const STEPS_MAX: usize = 20_000_000;

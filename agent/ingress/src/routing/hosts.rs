@@ -2,9 +2,8 @@
 //!
 //! A host is an exact name, a `*.` wildcard, or empty to match any host.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use k8s_openapi::api::networking::v1::{Ingress, IngressRule};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The map key of a host. A wildcard's key starts with the dot, so it is a suffix of each matching name and lookups do
 /// not allocate.

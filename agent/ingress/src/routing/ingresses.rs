@@ -7,20 +7,18 @@
 //! [`skiff_routing::ownership`] decides which namespace owns a host. A host never uses the rules, default backend or
 //! certificate of another namespace's wildcard or hostless Ingress, unless the wildcard's owner shared it.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
+use crate::routing::annotated::{Annotated, unverified};
+use crate::routing::denied::DeniedPath;
+use crate::routing::hosts::{self, key, single_label_keys};
+use crate::routing::site::{Fallbacks, HostRules, RouteRule, Site};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
 use skiff_routing::annotations::{Behavior, FULL_SPEC, Piece, Settings, Template, literal_path};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
 use skiff_routing::restrictions::Scope;
 use skiff_routing::{Action, Match, Port, Target, WeightedBackend};
-
-use crate::routing::annotated::{Annotated, unverified};
-use crate::routing::denied::DeniedPath;
-use crate::routing::hosts::{self, key, single_label_keys};
-use crate::routing::site::{Fallbacks, HostRules, RouteRule, Site};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// ACME HTTP-01 challenge path (RFC 8555, section 8.3).
 pub const CHALLENGES: &str = "/.well-known/acme-challenge/";

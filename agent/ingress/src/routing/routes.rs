@@ -3,16 +3,14 @@
 //! Ingresses and Gateways may share a port. If both match a host, an explicit host beats a catch-all, and then the
 //! older wins.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-use k8s_openapi::api::networking::v1::Ingress;
-use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
-
 use crate::routing::annotated::Annotated;
 use crate::routing::hosts::{key, keys, single_label_keys};
 use crate::routing::ingresses::{self, CHALLENGES};
 use crate::routing::site::{HostRules, RouteRule, Site};
+use k8s_openapi::api::networking::v1::Ingress;
+use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A port of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

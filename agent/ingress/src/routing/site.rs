@@ -5,19 +5,17 @@
 //! then insertion order. Source: Gateway API reference, `HTTPRouteRule.matches`. Ingress rules match on paths only,
 //! and their regular expressions rank among the prefixes by length, as in ingress-nginx.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
-
-use http::Request;
-use percent_encoding::percent_decode_str;
-use skiff_routing::{Action, BackendTls, Match, Pair, Pattern, Protocol, Subject};
-
 use crate::routing::annotated::Annotated;
 use crate::routing::budget::{Budget, Exhausted, Matcher, Overloaded};
 use crate::routing::denied::{DeniedPath, decoded, normalize};
 use crate::routing::hosts::keys;
+use http::Request;
+use percent_encoding::percent_decode_str;
+use skiff_routing::{Action, BackendTls, Match, Pair, Pattern, Protocol, Subject};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The cost of looking at a rule, or at one of its conditions.
 const RULE_STEPS: usize = 8;

@@ -1,21 +1,19 @@
 //! Immutable snapshot of the ingress proxy's configuration: routes, TLS certificates and backends. Clones share
 //! unchanged data.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use imbl::OrdMap;
-use k8s_openapi::api::core::v1::Secret;
-use skiff_routing::annotations::BasicAuth;
-use skiff_routing::{BackendTls, Target};
-
 use crate::features::passwords::Passwords;
 use crate::routing::routes::Routes;
 use crate::routing::site::Site;
 use crate::tls::certificates::Certificates;
 use crate::tls::connector::Connector;
 use crate::tls::trust::WithId;
+use imbl::OrdMap;
+use k8s_openapi::api::core::v1::Secret;
+use skiff_routing::annotations::BasicAuth;
+use skiff_routing::{BackendTls, Target};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// The HTTP version used toward pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

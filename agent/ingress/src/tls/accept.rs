@@ -1,18 +1,16 @@
 //! TLS server setup. The ClientHello is read first, because its SNI decides between termination and passthrough.
 
-use std::io;
-use std::sync::Arc;
-
-use rustls::server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
-use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
-use tokio::sync::watch;
-
 use crate::routing::routes::ListenPort;
 use crate::routing::table::Table;
 use crate::tls::trust::Verifier;
+use rustls::server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
+use std::io;
+use std::sync::Arc;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 const HELLO_BYTES_MAX: usize = 64 << 10;
 

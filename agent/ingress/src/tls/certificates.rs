@@ -1,20 +1,18 @@
 //! Selects the ingress proxy's TLS certificate by server name (SNI), from the Secrets that an Ingress or Gateway
 //! references.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::Arc;
-
+use crate::routing::routes::Routes;
+use crate::routing::site::Site;
+use crate::tls::trust::Trust;
 use rustls::SignatureScheme;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-
-use crate::routing::routes::Routes;
-use crate::routing::site::Site;
-use crate::tls::trust::Trust;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
 /// A PEM certificate chain and key, as in a `kubernetes.io/tls` Secret.
 #[derive(Clone, PartialEq, Eq)]

@@ -3,10 +3,9 @@
 //! Each verifier and connector has a unique ID and is reused while its inputs are unchanged. A connection records the
 //! ID that verified it, so it is rechecked after a CA change and never shared with a route that trusts other CAs.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
-
+use crate::routing::routes::Routes;
+use crate::routing::site::{RouteRule, Site};
+use crate::tls::connector::{Connector, crypto_provider};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -14,10 +13,9 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use skiff_routing::{Authorities, BackendTls};
-
-use crate::routing::routes::Routes;
-use crate::routing::site::{RouteRule, Site};
-use crate::tls::connector::{Connector, crypto_provider};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 /// The system roots, loaded on first use.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =

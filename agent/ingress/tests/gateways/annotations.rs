@@ -1,9 +1,7 @@
 //! Tests of ingress-nginx's annotations on Ingresses.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::sync::Arc;
-
+use crate::fixture::{Client, soon};
+use crate::tls::{TestCa, tls_pod};
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -12,11 +10,11 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use skiff_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-
-use crate::fixture::{Client, soon};
-use crate::tls::{TestCa, tls_pod};
 
 /// `ann:secret`
 const ANN: &str = "authorization: Basic YW5uOnNlY3JldA==";

@@ -1,13 +1,11 @@
 //! Tests of regex matches, mirroring, CORS and listener addresses over plain HTTP.
 
-use std::net::SocketAddr;
-
+use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, soon, target};
 use http::Request;
 use skiff_routing::{Cors, Listener, Mirror, Pattern, Subject};
+use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, soon, target};
 
 /// An address with no listener.
 const CLOSED_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);

@@ -1,8 +1,5 @@
 //! Test fixture: a proxy with one listener, and HTTP pods and clients over any stream.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
@@ -11,6 +8,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use skiff_routing::{Action, Attachment, Listener, Match, Part, Port, Route, Rule, Target, WeightedBackend};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};

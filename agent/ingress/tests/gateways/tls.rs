@@ -1,8 +1,6 @@
 //! Tests of backend TLS, client certificates and TLS termination for raw streams.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
+use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, serve, soon};
 use http::Request;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject as _;
@@ -11,11 +9,11 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_routing::{AltName, Authorities, BackendTls, Listener, Protocol, Rule};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, serve, soon};
 
 pub struct TestCa(CertifiedIssuer<'static, KeyPair>);
 

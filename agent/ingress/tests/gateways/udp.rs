@@ -1,12 +1,10 @@
 //! Tests that the proxy forwards datagrams for UDPRoutes.
 
-use std::net::SocketAddr;
-
+use crate::fixture::{Fixture, ProxyConfig, rule, soon};
 use skiff_ingress::ClientLimits;
 use skiff_routing::{Listener, Protocol};
+use std::net::SocketAddr;
 use tokio::net::UdpSocket;
-
-use crate::fixture::{Fixture, ProxyConfig, rule, soon};
 
 async fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()

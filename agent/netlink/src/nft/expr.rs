@@ -3,12 +3,11 @@
 //! Expressions pass data through 4-byte registers numbered from [`REG_1`] (`NFT_REG32_00` in the kernel header). Longer
 //! values span consecutive registers.
 
-use std::net::IpAddr;
-
 use crate::nft::data::{Data, Verdict, write_data};
 use crate::nft::family::Family;
 use crate::wire::Message;
 use skiff_types::cidr::{Cidr, octets};
+use std::net::IpAddr;
 
 /// The first register.
 pub const REG_1: u32 = 8;

@@ -1,11 +1,10 @@
 //! Reads nftables state from the kernel: other programs' filter chains, and table snapshots.
 
-use std::fmt;
-
 use crate::Result;
 use crate::nft::batch::{Batch, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, Nft, SET_USERDATA, SUBSYSTEM};
 use crate::nft::family::Family;
 use crate::wire::{self, Message};
+use std::fmt;
 
 const TABLE_OWNER: u32 = 2;
 const SET_TIMEOUT: u32 = 16;

@@ -1,13 +1,12 @@
 //! Executes a CNI plugin (CNI specification 1.0, section 2), with a timeout and an output limit.
 
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use skiff_json::Value;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 

@@ -1,15 +1,13 @@
 //! CNI network configuration lists and plugin input (CNI specification 1.0, sections 1 and 3, and its capability
 //! conventions).
 
-use std::net::IpAddr;
-use std::path::Path;
-
+use crate::config::{HostPort, PodNetworkOptions};
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use skiff_json::{Map, Value, json};
 use skiff_netlink::Cidr;
-
-use crate::config::{HostPort, PodNetworkOptions};
+use std::net::IpAddr;
+use std::path::Path;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -6,6 +6,15 @@
 mod call;
 mod conflist;
 
+use crate::config::PodNetworkOptions;
+use crate::network::Network;
+use crate::pods;
+use anyhow::{Context as _, Result, ensure};
+use conflist::{ConfList, Plugin};
+use serde::{Deserialize, Serialize};
+use skiff_json::{Map, Value};
+use skiff_netlink::route::Rt;
+use skiff_netlink::{Cidr, netns};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
@@ -14,18 +23,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-use anyhow::{Context as _, Result, ensure};
-use serde::{Deserialize, Serialize};
-use skiff_json::{Map, Value};
-use skiff_netlink::route::Rt;
-use skiff_netlink::{Cidr, netns};
 use tokio::sync::{Mutex, OwnedMutexGuard};
-
-use crate::config::PodNetworkOptions;
-use crate::network::Network;
-use crate::pods;
-use conflist::{ConfList, Plugin};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 

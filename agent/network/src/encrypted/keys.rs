@@ -4,16 +4,15 @@
 //! keys cannot sign, so a node signs its name with an Ed25519 key, and WireGuard uses the same point on the equivalent
 //! curve (RFC 7748, 4.1; RFC 8032, 5.1.5).
 
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
-
 use anyhow::{Context as _, Result};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use curve25519_dalek::edwards::CompressedEdwardsY;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use sha2::{Digest as _, Sha512};
 use skiff_netlink::wireguard::Key;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 /// A node's key pair.
 pub struct NodeKeyPair {

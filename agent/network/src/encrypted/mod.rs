@@ -7,17 +7,15 @@ pub mod keys;
 mod sessions;
 mod userspace;
 
-use std::collections::BTreeMap;
-
+use crate::config::{Config, Peer};
+use crate::peers::PeerPath;
 use anyhow::Result;
+pub use guard::DEVICE;
+pub(crate) use guard::{TABLE as GUARD_TABLE, guard, keep as keep_guard};
 use skiff_netlink::Cidr;
 use skiff_netlink::route::Rt;
 use skiff_netlink::wireguard::{Key, Remote, Wireguard};
-
-use crate::config::{Config, Peer};
-use crate::peers::PeerPath;
-pub use guard::DEVICE;
-pub(crate) use guard::{TABLE as GUARD_TABLE, guard, keep as keep_guard};
+use std::collections::BTreeMap;
 use userspace::{Command, Userspace};
 
 /// Differs from the usual 51820, which the host's own WireGuard may use.

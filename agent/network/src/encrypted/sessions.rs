@@ -1,17 +1,16 @@
 //! Multi-peer WireGuard sessions on top of boringtun's single-peer state machine. Sessions are created on demand, so
 //! idle peers cost nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use skiff_netlink::Cidr;
 use skiff_netlink::wireguard::{Key, Remote};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// Above this rate, initiators must prove their address with a cookie.
 const HANDSHAKES_PER_SECOND: u64 = 200;

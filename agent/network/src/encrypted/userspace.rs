@@ -1,5 +1,11 @@
 //! User-space WireGuard for kernels without the module: one thread between a TUN device and a UDP socket.
 
+use super::DEVICE;
+use super::sessions::Sessions;
+use anyhow::{Context as _, Result};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_netlink::wireguard::{Key, Remote};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -11,14 +17,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-use anyhow::{Context as _, Result};
-use nix::poll::{PollFd, PollFlags, poll};
-use nix::sys::socket::{setsockopt, sockopt};
-use skiff_netlink::wireguard::{Key, Remote};
-
-use super::DEVICE;
-use super::sessions::Sessions;
 
 const TICK_MS: u16 = 500;
 /// Packets processed in one direction before switching to the other.

@@ -4,15 +4,13 @@
 //! Only the runtime configuration is changed, which a reload resets. A narrower zone or policy would have to be
 //! permanent and need a reload.
 
-use std::collections::BTreeSet;
-use std::io::Write as _;
-
+use super::tool;
+use crate::observed::Repairs;
 use anyhow::Result;
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::Table;
-
-use super::tool;
-use crate::observed::Repairs;
+use std::collections::BTreeSet;
+use std::io::Write as _;
 
 /// Lists every source that a node or server has added, for `skiff uninstall`. Like them, it does not survive a reboot.
 const RECORD: &str = "/run/skiff-firewalld-sources";

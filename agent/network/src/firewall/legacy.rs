@@ -3,15 +3,13 @@
 //! That table has no netlink interface. Changes are detected from its size and applied with the host's
 //! `iptables-legacy`. A policy change does not alter the size, so the rule is added regardless of the policy.
 
-use std::os::fd::AsRawFd as _;
-
-use anyhow::{Result, ensure};
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use skiff_netlink::nft::Family;
-
 use super::placement::{self, COMMENT, Hook, MARK, Role};
 use super::tool;
 use crate::observed::Repairs;
+use anyhow::{Result, ensure};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use skiff_netlink::nft::Family;
+use std::os::fd::AsRawFd as _;
 
 const IPT_SO_GET_INFO: libc::c_int = 64;
 /// `struct ipt_getinfo`: the table's name, the offsets of its chains, its rule count and its size.

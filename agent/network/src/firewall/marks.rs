@@ -10,16 +10,14 @@
 //!           to or from a pod on an established connection
 //! ```
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-use anyhow::Result;
-use skiff_netlink::nft::{self, Batch, Chain, Data, Expr, Family, Kind, Load, Nft, REG_1};
-use skiff_netlink::{Cidr, octets};
-
 use super::placement::{Hook, MARK};
 use crate::config::Protocol;
 use crate::{layout, pods};
+use anyhow::Result;
+use skiff_netlink::nft::{self, Batch, Chain, Data, Expr, Family, Kind, Load, Nft, REG_1};
+use skiff_netlink::{Cidr, octets};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 const MEMBERS: &str = "members";
 /// Before the filter chains of iptables (0) and firewalld (10), and after mangle (-150), which may overwrite the mark.

@@ -18,21 +18,19 @@ mod nftables;
 mod placement;
 mod tool;
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
-
-use anyhow::Result;
-use skiff_netlink::Cidr;
-use skiff_netlink::monitor::Monitor;
-use skiff_netlink::nft::Nft;
-
 use crate::config::{Overlay, Protocol};
 use crate::network::{Network, if_alive};
 use crate::observed::{Repairs, summary};
 use crate::worker::{self, Worker};
 use crate::{encrypted, peers};
+use anyhow::Result;
 use marks::{PodTraffic, Traffic};
+use skiff_netlink::Cidr;
+use skiff_netlink::monitor::Monitor;
+use skiff_netlink::nft::Nft;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
 const NODE_TABLE: &str = "skiff-firewall";
 const SERVER_TABLE: &str = "skiff-firewall-server";

@@ -1,14 +1,12 @@
 //! Maintains the rule that accepts cluster traffic in the default-deny nftables chains of host firewalls, including
 //! iptables-nft.
 
-use std::collections::BTreeSet;
-
-use anyhow::Result;
-use skiff_netlink::nft::{Batch, Expr, Family, FilterChain, Load, Nft, REG_1, Rule, Unconditional, Verdict};
-
 use super::firewalld;
 use super::placement::{self, COMMENT, Hook, MARK, Role};
 use crate::observed::Repairs;
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Expr, Family, FilterChain, Load, Nft, REG_1, Rule, Unconditional, Verdict};
+use std::collections::BTreeSet;
 
 /// The kinds of firewall that were seen.
 #[derive(Debug, Default)]

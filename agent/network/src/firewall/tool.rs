@@ -1,9 +1,8 @@
 //! Runs a host firewall's command-line tool, such as `firewall-cmd` or `iptables-legacy`.
 
+use anyhow::{Result, bail};
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
-
-use anyhow::{Result, bail};
 
 /// Returns its standard output. The `sbin` directories are searched even if `PATH` lacks them.
 pub fn run(program: &str, arguments: &[&str]) -> Result<String> {

@@ -3,13 +3,11 @@
 //! Policies are additive and often overlap. The first packet of each connection pays for every rule, so they are
 //! minimized: one rule for all address blocks with the same ports, and one per pod group and protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use sha2::{Digest as _, Sha256};
-use skiff_netlink::Cidr;
-
 use crate::config::Protocol;
 use crate::policies::intervals::{Interval, merged, number, of_family, without};
+use sha2::{Digest as _, Sha256};
+use skiff_netlink::Cidr;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Allows connections with these peers on these ports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,15 +2,13 @@
 //!
 //! After an agent restart, the previous process's rules stay active until the policies are known.
 
-use std::net::IpAddr;
-
-use anyhow::Result;
-use skiff_netlink::nft::{Batch, Family, Nft, Table};
-
 use crate::pods::PROBE_UID;
 use crate::policies::program::{Program, change};
 use crate::policies::state::Policies;
 use crate::policies::table::TABLE;
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Family, Nft, Table};
+use std::net::IpAddr;
 
 /// The desired policies and the last known kernel state, for one IP family.
 #[derive(Debug)]

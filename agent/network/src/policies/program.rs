@@ -4,17 +4,15 @@
 //! Pods with identical rules share a chain, and chains share the sets of peer groups. A new pod costs two elements and
 //! a new peer one, regardless of the number of policies.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::Arc;
-
-use imbl::ordmap::DiffItem;
-use skiff_netlink::nft::{Batch, Chain, Data};
-
 use crate::pods::{device_key, source_key};
 use crate::policies::allowed::AllowList;
 use crate::policies::state::{Isolation, Members, Policies};
 use crate::policies::table::{self, Direction, FROM_PODS, SELVES, TO_PODS};
+use imbl::ordmap::DiffItem;
+use skiff_netlink::nft::{Batch, Chain, Data};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The contents of the policy table. By default no pod is isolated and there is no table.
 #[derive(Debug, Clone, Default)]

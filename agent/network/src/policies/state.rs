@@ -1,13 +1,11 @@
 //! NetworkPolicy state for a node's pods. Clones share unchanged data.
 
+use crate::policies::allowed::AllowList;
+use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
-
-use imbl::OrdMap;
-
-use crate::policies::allowed::AllowList;
 
 /// A pod's ingress and egress rules. `None` means not isolated in that direction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

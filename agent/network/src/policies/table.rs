@@ -11,14 +11,13 @@
 //! A sending pod is identified by its device, not its source address. Service NAT runs before forwarding, so rules see
 //! the backend pod.
 
-use skiff_netlink::nft::{
-    Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict,
-};
-
 use crate::layout::{DEVICE, PORT, set, verdicts};
 use crate::policies::allowed::{AllowRule, Peers, Ports};
 use crate::policies::intervals::{Interval, of_family};
 use crate::policies::state::Member;
+use skiff_netlink::nft::{
+    Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict,
+};
 
 /// The table's name.
 pub const TABLE: &str = "skiff-policies";

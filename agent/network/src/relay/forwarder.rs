@@ -1,21 +1,19 @@
 //! Forwards TCP and UDP traffic from one listener of the user-space Service proxy to the Service's endpoints.
 
+use crate::relay::frontends::{Frontend, Frontends};
+use crate::rules::Endpoint;
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_daemon::limiter::{Limiter, Slot};
+use skiff_netlink::Cidr;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-use nix::sys::socket::{setsockopt, sockopt};
-use skiff_daemon::limiter::{Limiter, Slot};
-use skiff_netlink::Cidr;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::relay::frontends::{Frontend, Frontends};
-use crate::rules::Endpoint;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Matches the kernel's `nf_conntrack_udp_timeout`.

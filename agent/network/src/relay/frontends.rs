@@ -1,12 +1,11 @@
 //! Derives the user-space Service proxy's listen addresses and endpoints from the compiled Service rules ([`Program`]).
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::net::{IpAddr, SocketAddr};
-
 use crate::config::Protocol;
 use crate::program::{ChainId, ChainRule, Program, address_and_port};
 use crate::rules::Endpoint;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::{IpAddr, SocketAddr};
 
 /// A protocol and address that the relay listens on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

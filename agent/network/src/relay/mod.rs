@@ -7,27 +7,25 @@
 mod forwarder;
 mod frontends;
 
+use crate::config::Protocol;
+use crate::pods::{self, NODE_MAC, PROTOCOL};
+use crate::program::{ChainId, Program};
+use anyhow::{Context, Result};
+use forwarder::Forwarder;
+use frontends::{Frontend, Frontends};
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
+use skiff_daemon::limiter::Limiter;
+use skiff_netlink::route::{Address, Mac, Route, Rt, VethEnd};
+use skiff_netlink::{Cidr, netns};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-
-use anyhow::{Context, Result};
-use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
-use skiff_daemon::limiter::Limiter;
-use skiff_netlink::route::{Address, Mac, Route, Rt, VethEnd};
-use skiff_netlink::{Cidr, netns};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-use crate::config::Protocol;
-use crate::pods::{self, NODE_MAC, PROTOCOL};
-use crate::program::{ChainId, Program};
-use forwarder::Forwarder;
-use frontends::{Frontend, Frontends};
 
 /// The operator warning for such a node.
 pub const WARNING: &str = "this kernel has no nftables, so the agent relays Services itself: connections use the node's address and close when the agent stops, pods get no masquerading or source address checks, and pods that a NetworkPolicy isolates get no network; load the module nf_tables and restart the agent";

@@ -1,18 +1,16 @@
 //! Tests of the WireGuard overlay by packet capture and against wireguard-go, and of path MTU black holes.
 
-use std::fs::File;
-use std::net::{IpAddr, UdpSocket};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
-
+use crate::nodes::{Node, of_families, pair, peer, pod, request, serve, sh, two_nodes, until};
+use crate::{SERVICE, SERVICE6, service};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use skiff_netlink::netns;
 use skiff_network::encrypted::UDP_PORT;
 use skiff_network::{Network, Overlay, Peer, Protocol};
-
-use crate::nodes::{Node, of_families, pair, peer, pod, request, serve, sh, two_nodes, until};
-use crate::{SERVICE, SERVICE6, service};
+use std::fs::File;
+use std::net::{IpAddr, UdpSocket};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 const SECRET: &str = "attack-at-dawn";
 

@@ -1,17 +1,15 @@
 //! Dual-stack tests: rules for one IP family cannot be bypassed through the other.
 
-use std::net::{IpAddr, UdpSocket};
-use std::time::Duration;
-
+use crate::nodes::{of_families, pod, request, serve, two_nodes};
+use crate::policies::{allowed, group, policies, tcp};
+use crate::{SERVICE6, service};
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Rt};
 use skiff_network::policies::allowed::{Peers, Ports};
 use skiff_network::policies::state::Isolation;
 use skiff_network::{HostPort, Overlay, Protocol};
-
-use crate::nodes::{of_families, pod, request, serve, two_nodes};
-use crate::policies::{allowed, group, policies, tcp};
-use crate::{SERVICE6, service};
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
 
 #[tokio::test]
 #[ignore = "needs root"]

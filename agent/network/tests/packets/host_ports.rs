@@ -1,16 +1,14 @@
 //! Host ports on loopback addresses, and UDP senders that outlive the pod behind a host port.
 
+use crate::nodes::{of_families, pod, request, serve, sh, two_nodes};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, socket};
+use skiff_netlink::netns;
+use skiff_network::{HostPort, Overlay, Protocol};
 use std::fs::File;
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
-
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, socket};
-use skiff_netlink::netns;
-use skiff_network::{HostPort, Overlay, Protocol};
-
-use crate::nodes::{of_families, pod, request, serve, sh, two_nodes};
 
 fn udp(namespace: &File, at: (IpAddr, u16)) -> UdpSocket {
     let socket = netns::inside_file(namespace, || UdpSocket::bind(at).unwrap()).unwrap();

@@ -1,16 +1,14 @@
 //! Tests of session affinity, bandwidth limits, path probes and address announcements.
 
-use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
-
+use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, sh, two_nodes};
+use crate::{SERVICE, service};
 use skiff_netlink::netns;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
 use skiff_network::{Network, Overlay, PodNetworkOptions, Protocol, ServiceState};
-
-use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, sh, two_nodes};
-use crate::{SERVICE, service};
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 #[tokio::test]
 #[ignore = "needs root"]

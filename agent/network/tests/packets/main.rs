@@ -12,6 +12,11 @@ mod repairs;
 mod scale;
 mod sctp;
 
+use nodes::{TestPod, of_families, open, path_of, pod, request, serve, two_nodes};
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, Route, Rt};
+use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
+use skiff_network::{HostPort, Network, Overlay, PodNetworkOptions, Protocol};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -19,12 +24,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
-
-use nodes::{TestPod, of_families, open, path_of, pod, request, serve, two_nodes};
-use skiff_netlink::netns;
-use skiff_netlink::route::{Address, Route, Rt};
-use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
-use skiff_network::{HostPort, Network, Overlay, PodNetworkOptions, Protocol};
 
 const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 50));
 const SERVICE6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd43, 0, 0, 0, 0, 0, 0, 0x50));

@@ -1,5 +1,10 @@
 //! Test fixture: two nodes on one link, with pods.
 
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, Rt, VethEnd};
+use skiff_network::encrypted::keys::{NodeKeyPair, verified};
+use skiff_network::policies::state::{Isolation, Policies};
+use skiff_network::{Config, HostPort, Network, Overlay, Peer, PodNetworkOptions, Ranges};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -7,12 +12,6 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-use skiff_netlink::netns;
-use skiff_netlink::route::{Address, Rt, VethEnd};
-use skiff_network::encrypted::keys::{NodeKeyPair, verified};
-use skiff_network::policies::state::{Isolation, Policies};
-use skiff_network::{Config, HostPort, Network, Overlay, Peer, PodNetworkOptions, Ranges};
 
 pub struct Node {
     pub namespace: File,

@@ -1,20 +1,18 @@
 //! NetworkPolicy enforcement tests, observed from inside pods.
 
+use crate::nodes::{TestPod, open, path_of, pod, request, serve, two_nodes};
+use crate::{SERVICE, service};
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, Rt};
+use skiff_network::policies::allowed::{AllowList, AllowRule, Peers, Ports, joined};
+use skiff_network::policies::state::{Isolation, Member, Policies};
+use skiff_network::{Network, Overlay, Protocol};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-
-use skiff_netlink::netns;
-use skiff_netlink::route::{Address, Rt};
-use skiff_network::policies::allowed::{AllowList, AllowRule, Peers, Ports, joined};
-use skiff_network::policies::state::{Isolation, Member, Policies};
-use skiff_network::{Network, Overlay, Protocol};
-
-use crate::nodes::{TestPod, open, path_of, pod, request, serve, two_nodes};
-use crate::{SERVICE, service};
 
 /// Allowed traffic gets a response within a few milliseconds; dropped traffic gets none.
 const DROP_TIMEOUT: Duration = Duration::from_millis(300);

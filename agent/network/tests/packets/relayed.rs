@@ -1,16 +1,14 @@
 //! Tests of the user-space Service proxy, which runs on kernels without nftables.
 
-use std::io::ErrorKind;
-use std::net::UdpSocket;
-use std::time::Duration;
-
-use skiff_netlink::netns;
-use skiff_network::policies::state::Isolation;
-use skiff_network::{HostPort, Overlay, PodNetworkOptions, Protocol, ServiceState};
-
 use crate::nodes::{of_families, path_of, pod, request, serve, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service, tally};
+use skiff_netlink::netns;
+use skiff_network::policies::state::Isolation;
+use skiff_network::{HostPort, Overlay, PodNetworkOptions, Protocol, ServiceState};
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+use std::time::Duration;
 
 /// Makes `socket` fail as on such a kernel, for this thread and its children.
 fn lose_netfilter() {

@@ -1,16 +1,14 @@
 //! Tests that routes, devices and nftables rules are restored after outside changes, with each overlay and IP family.
 
-use std::net::IpAddr;
-use std::sync::mpsc;
-use std::time::Duration;
-
-use skiff_netlink::netns;
-use skiff_network::policies::state::Isolation;
-use skiff_network::{Network, Overlay, Protocol};
-
 use crate::nodes::{pod, request, serve, sh, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service};
+use skiff_netlink::netns;
+use skiff_network::policies::state::Isolation;
+use skiff_network::{Network, Overlay, Protocol};
+use std::net::IpAddr;
+use std::sync::mpsc;
+use std::time::Duration;
 
 async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
     let [one, two] = two_nodes(&format!("repairs-{overlay:?}"), overlay).await;

@@ -1,14 +1,12 @@
 //! Tests with 10,000 Services in the kernel, and of compatibility with `nft`.
 
-use std::net::IpAddr;
-use std::process::Command;
-
+use crate::nodes::{Node, pod, serve, two_nodes};
+use crate::tally;
 use skiff_netlink::netns;
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
 use skiff_network::{Overlay, Protocol, ServiceState};
-
-use crate::nodes::{Node, pod, serve, two_nodes};
-use crate::tally;
+use std::net::IpAddr;
+use std::process::Command;
 
 fn address(number: u16) -> IpAddr {
     let [high, low] = (number + 256).to_be_bytes();

@@ -1,10 +1,9 @@
 //! SCTP through a Service and a policy. Many kernels lack SCTP, so this runs only on request, as in
 //! `tests/other-kernel/tests`.
 
-use std::fs::File;
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
-
+use crate::nodes::{pod, two_nodes};
+use crate::policies::{allowed, group, policies};
+use crate::{SERVICE, service};
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, listen, setsockopt,
     socket, sockopt,
@@ -14,10 +13,9 @@ use skiff_netlink::netns;
 use skiff_network::policies::allowed::Ports;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Overlay, Protocol};
-
-use crate::nodes::{pod, two_nodes};
-use crate::policies::{allowed, group, policies};
-use crate::{SERVICE, service};
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
 
 fn open() -> nix::Result<OwnedFd> {
     socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, SockProtocol::Sctp)

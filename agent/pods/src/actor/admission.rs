@@ -1,7 +1,5 @@
 //! Admits or rejects a pod before anything is created for it.
 
-use std::time::Duration;
-
 use super::PodActor;
 use crate::context::now_ms;
 use crate::huge_pages;
@@ -9,6 +7,7 @@ use crate::life::fit::{Footprint, NodeAllocatable, needs_node};
 use crate::life::plan::Action;
 use crate::outcome::PodOutcome;
 use crate::spec::admit;
+use std::time::Duration;
 
 /// Timeout for reading the Node object.
 const NODE_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -1,16 +1,14 @@
 //! Fencing (at-most-once execution) in the pod worker: renews the pod's lease, and reacts when its shim process
 //! (helper) freezes, resumes or kills the containers.
 
-use std::time::Duration;
-
-use skiff_runtime::PodState as RuntimeState;
-use tokio_util::task::AbortOnDropHandle;
-
 use super::{Event, PodActor};
 use crate::context::now_ms;
 use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage};
 use crate::logging::spawn_step;
+use skiff_runtime::PodState as RuntimeState;
+use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
 
 impl PodActor {
     /// Starts the renewal task if a lease is requested or the helper may hold one.

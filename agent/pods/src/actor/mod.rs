@@ -13,17 +13,6 @@ mod publish;
 mod resize;
 mod state;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use skiff_daemon::clock::ClockSteps;
-use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
-use skiff_volumes::log_if_slow;
-use tokio::sync::{mpsc, watch};
-use tokio_util::task::AbortOnDropHandle;
-
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
 use crate::data::kept_layers;
@@ -51,8 +40,17 @@ use crate::steps::start::{ContainerStarter, StartError, target};
 use crate::steps::{mounts, preconditions, prepare};
 use crate::storage::local_storage::StorageLimits;
 use crate::streams::directory::PodDirectory;
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use skiff_daemon::clock::ClockSteps;
+use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
+use skiff_volumes::log_if_slow;
 use state::{ContainerTasks, Event};
 pub use state::{PodActor, PodInput};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 /// Capacity of the subtask result queue, more than any pod needs at once.
 const EVENTS_MAX: usize = 64;

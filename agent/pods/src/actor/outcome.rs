@@ -1,9 +1,5 @@
 //! Applies container exits, subtask results and probe results to a pod's observed state.
 
-use std::time::Duration;
-
-use skiff_runtime::Phase;
-
 use super::decisions::RestartReason;
 use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
@@ -23,6 +19,8 @@ use crate::spec::translate::identity;
 use crate::steps::preconditions::Blocked;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::termination_message;
+use skiff_runtime::Phase;
+use std::time::Duration;
 
 /// Limit on the combined termination messages of a pod's containers, as in the kubelet.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;

@@ -1,10 +1,5 @@
 //! Publishes a pod's status, on-disk record and stream endpoints, and reports its removal.
 
-use std::path::Path;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-
 use super::PodActor;
 use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage, public_id};
@@ -20,6 +15,9 @@ use crate::spec::translate::identity;
 use crate::steps::start::{keep_logs, link_log, place_logs};
 use crate::storage::exposed;
 use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use std::path::Path;
+use std::time::Duration;
 
 /// The longest time for which a transient status is held back.
 const HOLD_MS: u64 = 1_000;

@@ -1,8 +1,6 @@
 //! In-place pod resize: allocates the requested resources if they are free, and applies them without a restart where
 //! the resize policy allows.
 
-use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
-
 use super::PodActor;
 use crate::life::allocation::{Rank, Requests};
 use crate::life::fit::Footprint;
@@ -11,6 +9,7 @@ use crate::life::plan::grace_seconds;
 use crate::life::resize::{POD, is_allocated, message, needs_restart, requested_resources, with_allocated};
 use crate::spec::resources::{kernel_resources, pod_level, pod_resources, with_pod_limits};
 use crate::spec::translate::container_id;
+use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
 
 /// Retry delay after a failed resize.
 const RETRY_MS: u64 = 10_000;

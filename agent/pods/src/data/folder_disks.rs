@@ -2,13 +2,12 @@
 //!
 //! A disk is known only by its mount point, because device numbers change, and another disk may take its place.
 
+use serde::{Deserialize, Serialize};
+use skiff_runtime::durable::unescape_mount_path;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-use serde::{Deserialize, Serialize};
-use skiff_runtime::durable::unescape_mount_path;
 
 /// A folder with only these has no data: they come with a new file system, or with a checkout of the project.
 pub const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];

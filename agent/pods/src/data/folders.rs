@@ -5,19 +5,17 @@
 //! in the cluster and never on this machine is awaited, because the machine replaces a lost one. So is one
 //! whose disk is not mounted.
 
+use super::folder_disks::{Disks, MountTable, PLACEHOLDERS, STAGING, is_filled_since};
+use super::local_volumes::awaited_data;
+use crate::life::observed::AwaitedData;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skiff_folders::{Folder, State, is_id};
+use skiff_runtime::{durable, private};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-
-use serde::{Deserialize, Serialize};
-use skiff_folders::{Folder, State, is_id};
-use skiff_runtime::{durable, private};
-
-use super::folder_disks::{Disks, MountTable, PLACEHOLDERS, STAGING, is_filled_since};
-use super::local_volumes::awaited_data;
-use crate::life::observed::AwaitedData;
 
 /// A single file that a service mounts counts as a folder. Its copy is a tree with only this entry.
 pub const SINGLE_FILE: &str = ".skiff-file";

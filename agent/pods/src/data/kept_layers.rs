@@ -5,25 +5,23 @@
 //! and no Service of the namespace has the key. Without a sandbox, it is also [evicted](crate::eviction::unowned) like
 //! a pod's files.
 
-use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fs, io};
-
-use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_daemon::tasks::TaskResult;
-use skiff_types::compose::KEEP_FILES;
-
 use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::plan::grace_seconds;
 use crate::spec::admit::has_user_namespace;
 use crate::storage::kept_files;
 use crate::storage::local_storage::StorageLimits;
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_daemon::tasks::TaskResult;
+use skiff_types::compose::KEEP_FILES;
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// Layers are deleted by the second sweep in a row that finds them unused.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -202,9 +200,8 @@ pub async fn run(ctx: Arc<Context>) -> TaskResult {
 
 #[cfg(test)]
 mod tests {
-    use skiff_json::{from_value, json};
-
     use super::*;
+    use skiff_json::{from_value, json};
 
     fn metadata(key: &str) -> skiff_json::Value {
         json!({"namespace": "shop", "annotations": {KEEP_FILES: key}})

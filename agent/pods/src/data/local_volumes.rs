@@ -4,17 +4,15 @@
 //! start on an empty replacement. The records are beside the volume directory, so they remain when its disk does not.
 //! They also note mount points, because an unmounted disk may uncover an outdated copy.
 
+use crate::life::observed::{AwaitedData, Sandbox};
+use crate::life::record::PodRecord;
+use crate::volumes::set_group_and_mode;
 use parking_lot::Mutex;
+use skiff_runtime::{durable, private};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-use skiff_runtime::{durable, private};
-
-use crate::life::observed::{AwaitedData, Sandbox};
-use crate::life::record::PodRecord;
-use crate::volumes::set_group_and_mode;
 
 /// The record of the volume directory itself. No volume's name starts with a dot.
 const DISK: &str = ".disk";

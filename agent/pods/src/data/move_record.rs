@@ -2,12 +2,11 @@
 //!
 //! A former leader's request can arrive at any later time, so the record decides what each step may still do.
 
-use std::io;
-use std::path::{Path, PathBuf};
-
 use serde::{Deserialize, Serialize};
 use skiff_runtime::{durable, private};
 use skiff_types::volume_moves::Step;
+use std::io;
+use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MoveRecord {

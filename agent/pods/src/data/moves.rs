@@ -3,26 +3,24 @@
 //! The target builds its copy in `.incoming`, and renames it into place at the end of the last pass, before the move is
 //! decided. So `.incoming` never has a current copy, and is removed whenever the agent starts.
 
-use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-use anyhow::{Context as _, bail, ensure};
-use skiff_runtime::{durable, private};
-use skiff_tree::{Receiver, Sender};
-use skiff_types::local_volumes::is_directory_name;
-use skiff_types::volume_moves::{Amount, MovedVolume, Step, StepRequest, Survey};
-
 use super::local_volumes::LocalVolumes;
 use super::move_record::{Effect, MoveRecord, State};
 use super::space;
 use super::trash::VolumeTrash;
 use crate::context::Context;
 use crate::storage::quota;
+use anyhow::{Context as _, bail, ensure};
+use parking_lot::Mutex;
+use skiff_runtime::{durable, private};
+use skiff_tree::{Receiver, Sender};
+use skiff_types::local_volumes::is_directory_name;
+use skiff_types::volume_moves::{Amount, MovedVolume, Step, StepRequest, Survey};
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const INCOMING: &str = ".incoming";
 /// A move leaves this share of the disk free above the eviction thresholds.

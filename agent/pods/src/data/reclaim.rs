@@ -1,24 +1,22 @@
 //! Reclaims deleted local volumes: removes their data once no local pod uses them, and reports that to the control
 //! plane.
 
-use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
-use std::sync::Arc;
-use std::time::Duration;
-
+use super::local_volumes::LocalVolumes;
+use super::trash::VolumeTrash;
+use crate::context::{Context, PodsConfig};
+use crate::report::Report;
+use crate::streams::directory::PodDirectory;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_objects::reads;
 use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use skiff_volumes::log_if_slow;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
 use tracing::Instrument as _;
-
-use super::local_volumes::LocalVolumes;
-use super::trash::VolumeTrash;
-use crate::context::{Context, PodsConfig};
-use crate::report::Report;
-use crate::streams::directory::PodDirectory;
 
 /// Retry delay for a volume that is still in use or could not be removed.
 const RETRY: Duration = Duration::from_secs(1);

@@ -4,23 +4,6 @@
 //! volume only while no pod can run on that. If the agent dies halfway, the volume is missing and its pods wait.
 //! A replicated volume is mounted by the caller, and filled from the copy.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use anyhow::{Context as _, ensure};
-use skiff_daemon::tasks::TaskResult;
-use skiff_folders::{self as folders, overlaps};
-use skiff_runtime::{durable, private};
-use skiff_tree::{Receiver, Sender};
-use skiff_types::local_volumes::{CLASS, is_directory_name};
-use skiff_types::volume_moves::MovedVolume;
-use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
-
 use super::folders::{LocalFolders, has_data};
 use super::local_volumes::LocalVolumes;
 use super::move_record::{MoveRecord, State};
@@ -29,6 +12,21 @@ use super::space;
 use super::trash::{self, VolumeTrash};
 use crate::context::Context;
 use crate::storage::quota;
+use anyhow::{Context as _, ensure};
+use parking_lot::{Mutex, MutexGuard};
+use skiff_daemon::tasks::TaskResult;
+use skiff_folders::{self as folders, overlaps};
+use skiff_runtime::{durable, private};
+use skiff_tree::{Receiver, Sender};
+use skiff_types::local_volumes::{CLASS, is_directory_name};
+use skiff_types::volume_moves::MovedVolume;
+use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const RESTORING: &str = ".restoring";
 const DATA: &str = "data";

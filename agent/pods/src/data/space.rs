@@ -1,11 +1,9 @@
 //! How much the disk of the `local-path` volumes can take before it reaches an eviction threshold.
 
-use std::io;
-
-use skiff_types::volume_moves::Amount;
-
 use crate::context::PodsConfig;
 use crate::pressure::signals::Signal;
+use skiff_types::volume_moves::Amount;
+use std::io;
 
 /// Keeps the margin on a large disk reasonable.
 const MARGIN_BYTES_MAX: u64 = 8 << 30;

@@ -3,21 +3,19 @@
 //! An entry is a directory in `.trash` beside the volumes, with `entry.json` and `data`. One that lacks either is left
 //! from an interrupted operation, and is removed.
 
+use super::local_volumes::LocalVolumes;
+use super::space;
+use crate::context::{Context, PodsConfig};
+use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
+use skiff_daemon::tasks::TaskResult;
+use skiff_runtime::{durable, private};
+use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use anyhow::{Context as _, ensure};
-use skiff_daemon::tasks::TaskResult;
-use skiff_runtime::{durable, private};
-use skiff_types::volume_moves::{MovedVolume, TrashEntry};
-
-use super::local_volumes::LocalVolumes;
-use super::space;
-use crate::context::{Context, PodsConfig};
 
 const ENTRY: &str = "entry.json";
 const DATA: &str = "data";

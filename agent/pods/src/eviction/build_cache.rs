@@ -2,11 +2,10 @@
 //!
 //! The cache belongs to the builder, which has its own locks, so this runs the builder's command.
 
+use crate::context::PodsConfig;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
-
-use crate::context::PodsConfig;
 
 /// The monitor does not look at other signals meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(60);

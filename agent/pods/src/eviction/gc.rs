@@ -1,14 +1,5 @@
 //! Garbage collection of unused images and of the logs of terminated pods.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::Arc;
-use std::{fs, io};
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::image::Digest;
-use skiff_runtime::{ImageRecord, ImageStore};
-
 use crate::context::PodsConfig;
 use crate::desired::DesiredState;
 use crate::logging;
@@ -17,6 +8,13 @@ use crate::pressure::signals::{Signal, SignalReadings};
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::local_storage::ETC_FILES;
 use crate::streams::directory::PodDirectory;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::image::Digest;
+use skiff_runtime::{ImageRecord, ImageStore};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
 
 /// The result of image garbage collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,18 +1,16 @@
 //! Emits events for containers that hit their PID or log limit, which the kernel and the pod's shim process (helper)
 //! enforce silently.
 
+use crate::context::Context;
+use crate::logging;
+use crate::streams::directory::PodDirectory;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_daemon::tasks::TaskResult;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_daemon::tasks::TaskResult;
 use tracing::Instrument as _;
-
-use crate::context::Context;
-use crate::logging;
-use crate::streams::directory::PodDirectory;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A log whose retained files span less than this is flooding.

@@ -1,13 +1,5 @@
 //! The eviction loop: polls signals, reports pressure conditions and reclaims resources one step at a time.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
-
-use skiff_daemon::tasks::{self, TaskResult};
-use skiff_types::compose::KEEP_FILES;
-
 use super::build_cache::{self, Amount};
 use super::gc::{self, GcOutcome};
 use super::{ranking, unowned, usage};
@@ -23,6 +15,12 @@ use crate::pressure::soft::ShortageTimers;
 use crate::pressure::thresholds::{Shortage, Thresholds};
 use crate::report::Report;
 use crate::streams::directory::PodDirectory;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_types::compose::KEEP_FILES;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Polling interval. Each poll reads a few small files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

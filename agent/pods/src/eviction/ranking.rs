@@ -1,13 +1,11 @@
 //! Ranks pods for eviction and builds the eviction message.
 
-use std::cmp::Reverse;
-use std::path::PathBuf;
-
-use skiff_types::quantity::{Format, Quantity};
-
 use crate::objects::Key;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
+use skiff_types::quantity::{Format, Quantity};
+use std::cmp::Reverse;
+use std::path::PathBuf;
 
 /// An evictable pod and its usage of the resource.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -2,12 +2,11 @@
 //!
 //! Source: Kubernetes documentation, "Node Shutdowns".
 
-use std::time::{Duration, Instant};
-
 use crate::context::Context;
 use crate::pressure::conditions::Shutdown;
 use crate::spec::critical::is_critical;
 use crate::streams::directory::{PodDirectory, PodSnapshot};
+use std::time::{Duration, Instant};
 
 /// The status reason of a pod terminated by shutdown.
 pub const TERMINATED: &str = "Terminated";

@@ -4,17 +4,16 @@
 //! only copy, so they are not garbage: a namespace's layers count as one pod of priority 0 without a request, and go
 //! only when that pod would. Counting them together keeps a tenant from hiding many small ones behind a neighbour.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::PathBuf;
-
 use super::ranking::Candidate;
 use crate::context::Context;
 use crate::data::kept_layers;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::storage::disk_usage::disk_usage;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
 
 /// The layers of one former pod.
 struct Layers {

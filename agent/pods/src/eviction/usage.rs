@@ -1,14 +1,6 @@
 //! Measures per-pod resource usage for eviction. Disk usage requires a file walk, so it is measured only when a pod
 //! must be evicted.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::Container;
-use skiff_json::json;
-use skiff_objects::pod_resources::pod_total;
-use skiff_runtime::Pod as RuntimePod;
-use skiff_types::quantity::Quantity;
-
 use super::ranking::{Candidate, ContainerUsage};
 use crate::context::PodsConfig;
 use crate::objects::Key;
@@ -19,6 +11,12 @@ use crate::spec::translate::{PodPaths, identity};
 use crate::storage::disk_usage::{DiskUsage, deleted_but_open};
 use crate::storage::local_storage::StorageUsage;
 use crate::streams::directory::{PodDirectory, PodSnapshot};
+use k8s_openapi::api::core::v1::Container;
+use skiff_json::json;
+use skiff_objects::pod_resources::pod_total;
+use skiff_runtime::Pod as RuntimePod;
+use skiff_types::quantity::Quantity;
+use std::collections::BTreeMap;
 
 /// All evictable pods: running and not critical. A terminating pod counts only for a disk, because its files
 /// stay for a grace period of any length.

@@ -3,24 +3,22 @@
 //! A run is opened only when the merge reaches its first line, so the open files are those of runs that overlapped.
 //! Work is done in batches on a blocking thread, which a follower or a slow client does not occupy in between.
 
+use super::run::{OpenRun, Run, RunId};
+use super::store::{self, KeptLogs, PodFacts};
+use crate::streams::StreamError;
+use crate::streams::directory::PodDirectory;
+use crate::streams::logs::tail_start;
+use bytes::Bytes;
+use jiff::Timestamp;
+use skiff_logs::{Event, Follow, Line, NodeQuery, Record, Source};
+use skiff_objects::selector::LabelSelector;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use jiff::Timestamp;
-use skiff_logs::{Event, Follow, Line, NodeQuery, Record, Source};
-use skiff_objects::selector::LabelSelector;
 use tokio::sync::{Semaphore, mpsc};
-
-use super::run::{OpenRun, Run, RunId};
-use super::store::{self, KeptLogs, PodFacts};
-use crate::streams::StreamError;
-use crate::streams::directory::PodDirectory;
-use crate::streams::logs::tail_start;
 
 /// A batch ends after about this many bytes were read.
 const BATCH_BYTES: usize = 128 << 10;

@@ -1,15 +1,13 @@
 //! Reads the lines of one run of a container, whose files may rotate, or move to the kept logs, meanwhile.
 
+use crate::streams::logs::{ENTRY_BYTES_MAX, files, successor};
+use jiff::Timestamp;
+use skiff_logs::{LINE_BYTES_MAX, Line};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-
-use jiff::Timestamp;
-use skiff_logs::{LINE_BYTES_MAX, Line};
-
-use crate::streams::logs::{ENTRY_BYTES_MAX, files, successor};
 
 /// The runtime splits a line into parts of this size, so a shorter part is the end of a stream.
 pub const PART_BYTES: usize = 16 << 10;

@@ -2,24 +2,22 @@
 //!
 //! The files are the only state. A file's modification time is when it was kept, and its age counts from there.
 
+use super::budget::{self, KeptFile};
+use crate::spec::translate::identity;
+use anyhow::Context as _;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_runtime::private;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-
-use anyhow::Context as _;
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
-use serde::{Deserialize, Serialize};
-use skiff_daemon::tasks::{self, TaskResult};
-use skiff_runtime::private;
 use tokio::sync::Notify;
-
-use super::budget::{self, KeptFile};
-use crate::spec::translate::identity;
 
 const POD_FILE: &str = "pod.json";
 /// The interval of expiry. A clock that is wrong at boot has this long to be corrected.

@@ -1,8 +1,7 @@
 //! A pod's IP addresses, one per family.
 
-use std::net::IpAddr;
-
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 
 /// Primary address first. Serialized as one comma-separated string, which all agent versions can read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

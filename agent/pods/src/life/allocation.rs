@@ -1,15 +1,13 @@
 //! Per-node ledger of CPU and memory allocations, used to admit pod resizes.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
+use crate::spec::resources::{NodeCapacity, overhead};
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use skiff_json::json;
 use skiff_objects::pod_resources::pod_total;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use tokio::sync::watch;
-
-use crate::spec::resources::{NodeCapacity, overhead};
 
 /// The total requests of a pod's containers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -3,15 +3,13 @@
 //! The scheduler and the controllers see only pod objects. After a forced deletion or a restore, a pod's processes
 //! outlive its object, and `nodeName` bypasses the scheduler. Only the node can keep such pods apart.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::Pod;
-
 use crate::desired::DesiredState;
 use crate::objects::Key;
 use crate::spec::translate::identity;
 use crate::volumes::claims;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
 /// Why a pod must wait.
 #[derive(Debug, PartialEq, thiserror::Error)]

@@ -2,13 +2,6 @@
 //!
 //! The scheduler checks the same, but a pod with `nodeName` bypasses it. Reasons and messages are the kubelet's.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::{Node, Pod};
-use skiff_objects::requirement::NodeTerm;
-
 use crate::desired::DesiredState;
 use crate::life::restart::is_sidecar;
 use crate::objects::Key;
@@ -16,6 +9,11 @@ use crate::outcome::PodOutcome;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::{NodeCapacity, amount, pod_requests};
 use crate::spec::translate::identity;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::{Mutex, MutexGuard};
+use skiff_objects::requirement::NodeTerm;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The resources whose allocatable amounts the agent knows locally, in check order.
 const BUILTIN_RESOURCES: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];

@@ -1,12 +1,11 @@
 //! Recovers container history from the pod's API status. Records are not synced, so a power failure can lose them, and
 //! a run-once container must not run again.
 
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-
 use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Stage};
 use crate::life::restart::start_over;
 use crate::spec::translate::container_id;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// Marks as exited every instance that the status reports but that would otherwise be started here.
 pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {

@@ -1,19 +1,17 @@
 //! The node's fencing lease, which at-most-once pods need to keep running, and the task that forwards it to each pod's
 //! shim process (helper). See `skiff_types::fencing`.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::{Pod as RuntimePod, boottime_ms};
-use skiff_types::fencing::LEASE;
-use skiff_types::{bug, replicated};
-use tokio::sync::watch;
-
 use crate::desired::DesiredState;
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
 use crate::volumes::claim;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::{Pod as RuntimePod, boottime_ms};
+use skiff_types::fencing::LEASE;
+use skiff_types::{bug, replicated};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
 
 /// A renewal is forwarded to the helper only if it extends the deadline by this much.
 const RENEWAL_STEP_MS: u64 = 1000;

@@ -1,16 +1,14 @@
 //! The observed state of a pod's sandbox, volumes and containers, which determines its next lifecycle actions and
 //! survives agent restarts.
 
-use crate::outcome::PodOutcome;
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::ResourceRequirements;
-use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
-
 use crate::life::addresses::PodIps;
 use crate::life::allocation::ResizeRejection;
 use crate::life::backoff::Backoff;
+use crate::outcome::PodOutcome;
+use k8s_openapi::api::core::v1::ResourceRequirements;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
 
 /// The observed state of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

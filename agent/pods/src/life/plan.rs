@@ -5,12 +5,11 @@
 //! then the main containers. Termination stops the main containers first, then sidecars in reverse order. Actions in
 //! flight appear in the observed state, so replanning at any time is safe.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
-
 use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Volumes};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
 use crate::outcome::PodOutcome;
 use crate::spec::docker::{requested_restart, stays_exited};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 /// The desired state of a pod.
 #[derive(Debug, Clone, Copy)]

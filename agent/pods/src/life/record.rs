@@ -1,16 +1,14 @@
 //! A pod's on-disk record, which survives agent restarts: its object, observed state and last status.
 
-use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-
+use crate::life::observed::ObservedPod;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 use skiff_runtime::private;
-
-use crate::life::observed::ObservedPod;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 const FILE: &str = "record.json";
 

@@ -1,11 +1,9 @@
 //! Pure logic for in-place resize: requested resources, restart policy and event messages.
 
-use std::collections::BTreeMap;
-
+use crate::spec::resources::{amount, containers, pod_level};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde::Serialize;
-
-use crate::spec::resources::{amount, containers, pod_level};
+use std::collections::BTreeMap;
 
 /// Resources by container name, and the pod-level ones under [`POD`]. Ephemeral containers have none.
 pub type ByContainer = BTreeMap<String, ResourceRequirements>;

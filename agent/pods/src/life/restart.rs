@@ -4,9 +4,8 @@
 //! The planner, status and streams all use this module, so they agree. Source: Kubernetes documentation, "Pod
 //! Lifecycle".
 
-use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
-
 use crate::life::observed::{ObservedPod, Stage};
+use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
 
 /// The consequence of an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

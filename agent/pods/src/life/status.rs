@@ -3,18 +3,6 @@
 //! Phases, conditions, reasons and messages match the kubelet's. A condition's transition time changes only when its
 //! value does.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::{
-    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
-    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
-};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
-use skiff_types::fencing::LEASED;
-
 use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, public_id};
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
@@ -26,6 +14,16 @@ use crate::spec::resources::{pod_limits, pod_requests, qos_class};
 use crate::spec::translate::container_id;
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
+    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use skiff_types::fencing::LEASED;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// Conditions owned by the agent. All others are preserved.
 const OWNED_CONDITIONS: [&str; 5] =

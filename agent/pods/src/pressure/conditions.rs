@@ -1,14 +1,13 @@
 //! Node pressure conditions, and pod admission under pressure.
 
-use k8s_openapi::api::core::v1::{Pod, Taint};
-use skiff_types::taints::tolerates;
-
 use crate::life::plan::EVICTED;
 use crate::outcome::PodOutcome;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::qos_class;
+use k8s_openapi::api::core::v1::{Pod, Taint};
+use skiff_types::taints::tolerates;
 
 /// The node's active pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

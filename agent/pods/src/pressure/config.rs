@@ -1,12 +1,11 @@
 //! Configuration of eviction thresholds, reserved resources and image garbage collection.
 
-use std::time::Duration;
-
 use crate::pressure::reserved::Reserved;
 use crate::pressure::signals::{Amount, Signal};
 use crate::pressure::soft::SoftEviction;
 use crate::pressure::thresholds::Thresholds;
 use crate::spec::resources::NodeCapacity;
+use std::time::Duration;
 
 /// A node's pressure settings.
 #[derive(Debug, Clone, PartialEq)]

@@ -2,10 +2,9 @@
 //!
 //! Source: Kubernetes documentation, "Reserve Compute Resources for System Daemons".
 
+use skiff_types::quantity::{Format, Quantity, QuantityError};
 use std::fmt;
 use std::str::FromStr;
-
-use skiff_types::quantity::{Format, Quantity, QuantityError};
 
 /// A value of `--system-reserved` that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,13 +1,12 @@
 //! Soft eviction thresholds: the node reports pressure immediately, but evicts only after a grace period and lets the
 //! pod terminate gracefully.
 
+use crate::pressure::signals::Signal;
+use crate::pressure::thresholds::{Shortage, Thresholds};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-
-use crate::pressure::signals::Signal;
-use crate::pressure::thresholds::{Shortage, Thresholds};
 
 /// A value of `--eviction-soft-grace-period` that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

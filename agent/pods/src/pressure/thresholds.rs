@@ -1,11 +1,9 @@
 //! Eviction thresholds, in the kubelet's format: `memory.available<100Mi,nodefs.available<10%`.
 
+use crate::pressure::signals::{Signal, SignalReadings};
+use skiff_types::quantity::{Format, Quantity, QuantityError};
 use std::fmt;
 use std::str::FromStr;
-
-use skiff_types::quantity::{Format, Quantity, QuantityError};
-
-use crate::pressure::signals::{Signal, SignalReadings};
 
 /// A value of `--eviction-hard` or `--eviction-soft` that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

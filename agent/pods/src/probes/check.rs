@@ -3,16 +3,14 @@
 //! Network checks connect from inside the pod's network namespace to the pod IP, so they see what clients see and need
 //! no route from the node.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::{Container, Probe};
-use skiff_runtime::ExecSpec;
-use tokio::io::AsyncReadExt;
-
 use crate::probes::http::HttpGet;
 use crate::probes::target::{OUTPUT_BYTES_MAX, ProbeTarget, connect, port};
 use crate::spec::budget::Budget;
+use k8s_openapi::api::core::v1::{Container, Probe};
+use skiff_runtime::ExecSpec;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
 
 /// Limit on variable expansion in an exec probe, equal to Linux's limit for one argument.
 const EXPANDED_BYTES_MAX: usize = 128 << 10;

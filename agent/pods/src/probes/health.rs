@@ -2,11 +2,10 @@
 //!
 //! Both messages have a single field, so they are encoded directly, without generated code.
 
-use parking_lot::Mutex;
-
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Request;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use std::net::IpAddr;
 use tokio::net::TcpStream;
 

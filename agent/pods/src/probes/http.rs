@@ -3,20 +3,18 @@
 //! As in the kubelet, redirects to the same host are followed, on any port. A redirect to another host makes the probe
 //! succeed with a warning.
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use std::fmt::Display;
-use std::time::Duration;
-
+use crate::probes::target::{OUTPUT_BYTES_MAX, ProbeTarget, connect, port};
+use crate::probes::tls;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::header::LOCATION;
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use std::fmt::Display;
+use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::probes::target::{OUTPUT_BYTES_MAX, ProbeTarget, connect, port};
-use crate::probes::tls;
 
 /// Requests of one probe, the first one included.
 const REQUESTS_MAX: usize = 10;

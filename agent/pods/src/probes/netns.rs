@@ -3,13 +3,12 @@
 //! A socket belongs to the namespace in which it was created. A short-lived thread enters the namespace to create it,
 //! so executor threads never change namespace.
 
+use nix::sched::{CloneFlags, setns};
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-
-use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// Enough for two system calls.

@@ -3,15 +3,13 @@
 //! Each worker checks once per period and counts consecutive results. The pod actor receives only individual failures
 //! (for events) and changes of result.
 
-use std::time::{Duration, Instant};
-
-use futures_util::future::join;
-use k8s_openapi::api::core::v1::{Container, Probe};
-use tokio::sync::mpsc;
-
 use crate::metrics;
 use crate::probes::check::{CheckFailure, ProbeCheck};
 use crate::probes::target::ProbeTarget;
+use futures_util::future::join;
+use k8s_openapi::api::core::v1::{Container, Probe};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 
 /// Initial retry delay after the first failed check.
 const EAGER_RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -1,14 +1,12 @@
 //! The target container of a probe or lifecycle hook, and connections to it.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
-
+use crate::probes::netns;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_runtime::Pod as RuntimePod;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use tokio::net::lookup_host;
-
-use crate::probes::netns;
 
 /// Bytes of command output or response body retained for a message.
 pub const OUTPUT_BYTES_MAX: usize = 10 * 1024;

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;

@@ -4,11 +4,10 @@
 //! the container ([`unsupported_container`]). Fields that have no effect produce an event ([`ignored`]), so nothing is
 //! dropped silently.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, WindowsSecurityContextOptions};
-
 use crate::outcome::PodOutcome;
 use crate::spec::apparmor::{self, ProfileRequest};
 use crate::spec::docker;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, WindowsSecurityContextOptions};
 
 /// Sysctls that are always allowed, because they are namespaced and cannot harm other pods or the node (Kubernetes
 /// documentation, "Using sysctls", the safe set of 1.36).

@@ -1,8 +1,7 @@
 //! Node-wide container settings: log rotation, memory throttling and the default seccomp profile.
 
-use k8s_openapi::api::core::v1::ResourceRequirements;
-
 use crate::spec::resources::{NodeCapacity, amount};
+use k8s_openapi::api::core::v1::ResourceRequirements;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ContainerDefaults {

@@ -3,9 +3,8 @@
 //! References multiply: a small spec can name one large value many times. Each budget is charged before the bytes are
 //! copied.
 
-use std::cell::Cell;
-
 use k8s_openapi::api::core::v1::Pod;
+use std::cell::Cell;
 
 /// Limit for a container's environment, and separately its command line. By default Linux allows 2 MiB for both
 /// together.

@@ -1,13 +1,12 @@
 //! Reads the annotations that request Docker's behaviour for a pod; see [`skiff_types::compose`].
 
-use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
-use std::{fs, io};
-
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_json::{Value, json};
 use skiff_runtime::{ContainerSpec, Device, ImageStore};
 use skiff_types::compose::{self, DEVICES, DOCKER_NETWORK, RESTART};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+use std::{fs, io};
 
 /// The value of an annotation, or an empty string.
 fn annotation<'p>(pod: &'p Pod, key: &str) -> &'p str {

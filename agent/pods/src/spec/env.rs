@@ -3,15 +3,13 @@
 //! Later entries win: Service variables, then `envFrom` in order, then `env` in order. `$(NAME)` refers to earlier
 //! entries. A missing required source fails the container with an error that names it.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, Service};
-
 use crate::desired::DesiredState;
 use crate::objects::ObjectMap;
 use crate::spec::budget::Budget;
 use crate::spec::fields::{DownwardContext, field};
 use crate::spec::resources::{NodeCapacity, inherit_limits, resource_field};
+use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, Service};
+use std::collections::BTreeMap;
 
 /// A container's variables, in order of first definition.
 pub fn environment(

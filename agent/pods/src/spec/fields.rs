@@ -1,8 +1,7 @@
 //! The downward API's `fieldRef` values.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::Pod;
+use std::collections::BTreeMap;
 
 /// Downward API values that only the node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,13 +1,12 @@
 //! Converts requests and limits to cgroup settings, QoS classes and OOM scores.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use skiff_json::json;
 use skiff_objects::pod_resources::pod_total;
 use skiff_runtime::Resources;
 use skiff_types::quantity::Quantity as Parsed;
+use std::collections::BTreeMap;
 
 /// The node's capacity, used for unset limits and OOM scores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

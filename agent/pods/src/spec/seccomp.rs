@@ -1,9 +1,8 @@
 //! Loads `Localhost` seccomp profiles from the node's profile directory at each container start.
 
-use std::path::{Component, Path};
-
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_runtime::SeccompProfile;
+use std::path::{Component, Path};
 
 /// Loads the container's profile from `dir`, if it requests one.
 pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<SeccompProfile>, String> {

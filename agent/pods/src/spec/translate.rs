@@ -1,12 +1,5 @@
 //! Translates a pod object to the runtime's pod and container specs.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-
-use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
-use skiff_runtime::spec::merge_env;
-use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
-
 use crate::spec::admit::has_user_namespace;
 use crate::spec::budget::Budget;
 use crate::spec::docker;
@@ -14,6 +7,11 @@ use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, p
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 use crate::volumes::mount_options;
 use crate::volumes::{ResolvedVolume, VolumeContent};
+use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
+use skiff_runtime::spec::merge_env;
+use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 /// The pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> PodIdentity {

@@ -1,5 +1,6 @@
 //! Pulls container images according to `imagePullPolicy`, with the pod's pull secrets.
 
+use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skiff_runtime::image::{Credentials, ImageName, PullProgress};
@@ -7,8 +8,6 @@ use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
-
-use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 
 /// The default image source. Concurrent requests for one image share a single pull.
 #[derive(Clone)]

@@ -1,14 +1,12 @@
 //! Stops one container: pre-stop hook, stop signal, grace period, then SIGKILL.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use k8s_openapi::api::core::v1::{Container, Pod};
-
 use crate::context::Context;
 use crate::logging::spawn_step;
 use crate::probes::target::ProbeTarget;
 use crate::steps::start::{report_hook_failure, run_hook};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The minimum grace period after the hook, as in the kubelet.
 pub const MIN_GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);

@@ -1,8 +1,7 @@
 //! Delays network teardown until the kernel has delivered the data that exited containers wrote to their sockets.
 
-use std::time::Duration;
-
 use skiff_runtime::Pod as RuntimePod;
+use std::time::Duration;
 
 /// The longest that a dead or stalled peer can delay teardown.
 const LINGER_MAX: Duration = Duration::from_secs(3);

@@ -1,15 +1,6 @@
 //! Mounts a pod's CSI and NFS volumes and prepares its DRA claims before the sandbox is created, and undoes both after
 //! it is removed.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_daemon::tasks::{self, TaskResult};
-use skiff_volumes::{MountSpec, Ownership, Source, log_if_slow};
-use tracing::Instrument as _;
-
 use crate::context::Context;
 use crate::logging::spawn_blocking_step;
 use crate::metrics;
@@ -18,6 +9,13 @@ use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::volumes::mount_options;
 use crate::volumes::{ResolvedVolume, VolumeContent};
+use k8s_openapi::api::core::v1::Pod;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_volumes::{MountSpec, Ownership, Source, log_if_slow};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tracing::Instrument as _;
 
 const RETRY: Duration = Duration::from_secs(10);
 

@@ -1,10 +1,5 @@
 //! Adds node-specific settings to a container spec: limits, huge pages, the AppArmor profile and devices.
 
-use k8s_openapi::api::core::v1::{Container, Pod};
-use skiff_devices::DeviceOwner;
-use skiff_devices::cdi::{self, Edits};
-use skiff_runtime::{ContainerSpec, Device, Hook, Mount, Pod as RuntimePod};
-
 use crate::context::Context;
 use crate::huge_pages;
 use crate::life::restart::is_sidecar;
@@ -12,6 +7,10 @@ use crate::spec::apparmor::{self, ProfileRequest};
 use crate::spec::resources::amount;
 use crate::spec::translate::identity;
 use crate::volumes::mount_options;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_devices::DeviceOwner;
+use skiff_devices::cdi::{self, Edits};
+use skiff_runtime::{ContainerSpec, Device, Hook, Mount, Pod as RuntimePod};
 
 /// Adds log limits, memory throttling, huge page limits and the AppArmor profile.
 pub fn confine(

@@ -1,13 +1,5 @@
 //! The checks that protect data before a pod gets a sandbox: its volumes are present, and no other pod excludes it.
 
-use k8s_openapi::api::core::v1::Pod;
-use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
-use skiff_types::local_volumes::{LocalVolume, was_used};
-use skiff_types::{replicated, volume_moves};
-use skiff_volumes::log_if_slow;
-use std::path::Path;
-use tracing::Instrument as _;
-
 use crate::context::Context;
 use crate::data::folders::{FolderError, LocalFolders};
 use crate::data::local_volumes::LocalVolumes;
@@ -18,6 +10,13 @@ use crate::life::exclusion::Conflict;
 use crate::life::observed::AwaitedData;
 use crate::storage::projection::fs_group;
 use crate::volumes::claims;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
+use skiff_types::local_volumes::{LocalVolume, was_used};
+use skiff_types::{replicated, volume_moves};
+use skiff_volumes::log_if_slow;
+use std::path::Path;
+use tracing::Instrument as _;
 
 /// The event of a pod that must wait.
 pub struct Blocked {

@@ -1,18 +1,5 @@
 //! Stateless setup steps that precede container start: sandbox, network and files.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_objects::handlers::HANDLERS;
-use skiff_runtime::{Pod as RuntimePod, private};
-use skiff_volumes::log_if_slow;
-use tokio_util::task::AbortOnDropHandle;
-
 use crate::context::{Context, now_ms};
 use crate::data::kept_layers;
 use crate::desired::DesiredState;
@@ -33,6 +20,17 @@ use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::storage::kept_files;
 use crate::storage::projection::{self, Sources, fs_group};
 use crate::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
+use k8s_openapi::api::core::v1::Pod;
+use skiff_objects::handlers::HANDLERS;
+use skiff_runtime::{Pod as RuntimePod, private};
+use skiff_volumes::log_if_slow;
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The event reason and message of a sandbox failure.
 pub type SandboxError = (&'static str, String);

@@ -1,16 +1,14 @@
 //! Image pulls for containers: reports progress as events, and removes unused images when the disk is full.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::destination::on_behalf_of;
-use skiff_runtime::image::PullProgress;
-use tokio::sync::watch;
-
 use crate::context::Context;
 use crate::eviction::gc;
 use crate::traits::{EnsuredImage, ImageError, PullPolicy};
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::destination::on_behalf_of;
+use skiff_runtime::image::PullProgress;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
 
 /// Delay before the first progress event. It doubles each time, because pod events are rate-limited.
 const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(5);

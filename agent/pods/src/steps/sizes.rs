@@ -1,12 +1,11 @@
 //! Enforces the size of a pod's `local-path` volumes at start and after expansion, or reports that it cannot.
 
-use k8s_openapi::api::core::v1::Pod;
-use skiff_csi::convert::size_bytes;
-use skiff_types::local_volumes::LocalVolume;
-
 use crate::context::Context;
 use crate::storage::quota;
 use crate::volumes::claim;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_csi::convert::size_bytes;
+use skiff_types::local_volumes::LocalVolume;
 
 /// The volume directories must exist. The event is emitted only if `is_first` is set.
 pub async fn enforce(ctx: &Context, pod: &Pod, is_first: bool) {

@@ -1,17 +1,5 @@
 //! Starts one container: image, environment, process and post-start hook.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
-use skiff_runtime::image::ImageName;
-use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
-use skiff_types::compose::{IMAGE_IDS, INSPECT_COMMAND};
-use skiff_volumes::log_if_slow;
-use tokio_util::sync::CancellationToken;
-
 use crate::context::Context;
 use crate::kept_logs::store::LogFile;
 use crate::life::addresses::PodIps;
@@ -34,6 +22,16 @@ use crate::steps::{copy_up, node_settings};
 use crate::storage::kept_files;
 use crate::traits::{EnsuredImage, PullPolicy};
 use crate::volumes::{self, ResolvedVolume, VolumeContent};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use skiff_runtime::image::ImageName;
+use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
+use skiff_types::compose::{IMAGE_IDS, INSPECT_COMMAND};
+use skiff_volumes::log_if_slow;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 /// How long a pod waits for its fencing lease before an event reports it.
 const LEASE_WARNING_DELAY: Duration = Duration::from_secs(5);

@@ -1,12 +1,5 @@
 //! Creates a pod's volume directories and writes its configMap, secret, downwardAPI and projected volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::time::Instant;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::{EntryKind, Pod as RuntimePod};
-
 use crate::metrics;
 use crate::spec::budget::{Budget, FILES_BYTES_MAX};
 use crate::spec::resources::pod_limit;
@@ -14,6 +7,11 @@ use crate::storage::atomic::{self, Files};
 use crate::storage::mount_points::{self, MountPoint};
 use crate::storage::projection::{Sources, fs_group};
 use crate::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::{EntryKind, Pod as RuntimePod};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Instant;
 
 /// The files of each projected volume by name, or its error.
 type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;

@@ -1,8 +1,8 @@
 //! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod.
 
-use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use skiff_types::compose::{NODE_NAMES, POD_NAMES};
+use std::net::IpAddr;
 
 /// The pod's hostname.
 pub fn hostname(pod: &Pod, node_name: &str) -> String {

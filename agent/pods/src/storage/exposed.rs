@@ -1,16 +1,14 @@
 //! Bind mounts of a pod's emptyDirs and node-local volumes under the kubelet's `pods/UID/volumes`, where backup tools
 //! read them. CSI and NFS volumes are mounted there anyway. Containers do not use these mounts.
 
+use crate::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim};
+use k8s_openapi::api::core::v1::Pod;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skiff_volumes::KubeletDir;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
-
-use k8s_openapi::api::core::v1::Pod;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use skiff_volumes::KubeletDir;
-
-use crate::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim};
 
 /// A directory in the pod's own with a link to each mount point, which outlives the agent and the volume objects.
 const RECORDS: &str = "exposed";

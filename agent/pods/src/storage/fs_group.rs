@@ -3,13 +3,12 @@
 //! Another pod may be using the volume, so each name is resolved once, without following links or crossing mounts. The
 //! root is changed last, because `OnRootMismatch` treats it as the sign of completion.
 
+use skiff_tree::{Handle, Step, Walk};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
-
-use skiff_tree::{Handle, Step, Walk};
 
 /// Recursively changes a directory's group. `policy` is the pod's `fsGroupChangePolicy`.
 pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {

@@ -1,14 +1,12 @@
 //! Gives every instance of a container the same writable layer, as Docker does on a restart. The layer belongs to one
 //! image, so each instance also runs that image.
 
+use crate::spec::translate::container_id;
+use k8s_openapi::api::core::v1::Container;
+use skiff_runtime::Pod as RuntimePod;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-
-use k8s_openapi::api::core::v1::Container;
-use skiff_runtime::Pod as RuntimePod;
-
-use crate::spec::translate::container_id;
 
 /// Holds `IMAGE-ID IMAGE-NAME`.
 const IMAGE_FILE: &str = "image";

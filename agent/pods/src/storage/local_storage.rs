@@ -3,20 +3,18 @@
 //! Measuring requires a file walk, so it is skipped while the pod's CPU time is unchanged. In-memory volumes are not
 //! measured, because the kernel enforces their size.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
-
+use crate::spec::critical::is_critical;
+use crate::spec::translate::PodPaths;
+use crate::storage::disk_usage::{DiskUsage, disk_usage};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_json::json;
 use skiff_objects::pod_resources::pod_total;
 use skiff_runtime::{Phase, Pod as RuntimePod};
 use skiff_types::quantity::Quantity;
-
-use crate::spec::critical::is_critical;
-use crate::spec::translate::PodPaths;
-use crate::storage::disk_usage::{DiskUsage, disk_usage};
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 /// Minimum interval between measurements.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,16 +3,14 @@
 //! Projected volumes are read-only in the container, so the runtime cannot create mount points in them. They are
 //! created together with the files.
 
+use crate::spec::resources::containers;
+use k8s_openapi::api::core::v1::{Pod, VolumeMount};
+use skiff_runtime::{EntryKind, clean, create_in_root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-
-use k8s_openapi::api::core::v1::{Pod, VolumeMount};
-use skiff_runtime::{EntryKind, clean, create_in_root};
-
-use crate::spec::resources::containers;
 
 /// A nested mount inside a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

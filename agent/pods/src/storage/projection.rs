@@ -1,13 +1,5 @@
 //! Renders the content of configMap, secret, downwardAPI and projected volumes.
 
-use skiff_objects::messages;
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::{
-    Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume,
-};
-
 use crate::desired::DesiredState;
 use crate::objects::Key;
 use crate::spec::budget::Budget;
@@ -15,6 +7,12 @@ use crate::spec::fields::{DownwardContext, field};
 use crate::spec::resources::{NodeCapacity, containers, inherit_limits, resource_field};
 use crate::storage::atomic::{File, Files};
 use crate::traits::TokenRequest;
+use k8s_openapi::api::core::v1::{
+    Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume,
+};
+use skiff_objects::messages;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// The token requests for a pod's projected volumes.
 pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {

@@ -2,14 +2,13 @@
 //!
 //! Source: quotactl(2), ioctl_xfs_fsgetxattr(2). ext4 and xfs use the same calls.
 
+use nix::errno::Errno;
 use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-
-use nix::errno::Errno;
 
 /// Lower project IDs are left to the administrator.
 const PROJECT_FIRST: u32 = 1 << 30;

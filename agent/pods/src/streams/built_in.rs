@@ -2,19 +2,17 @@
 //!
 //! They need no program in the image, and no permission beyond `pods/exec`. Each prints one JSON value.
 
-use std::fs;
-
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use skiff_json::{Value, json};
-use skiff_runtime::{Pod as RuntimePod, signal_number};
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
-
 use super::error::StreamError;
 use super::processes;
 use super::relay::{ExecStream, Output};
 use crate::pressure::signals::Memory;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use skiff_json::{Value, json};
+use skiff_runtime::{Pod as RuntimePod, signal_number};
+use std::fs;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
 const SIGNAL: &str = "skiff.dev/signal";
 const PROCESSES: &str = "skiff.dev/processes";

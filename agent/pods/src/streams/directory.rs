@@ -1,18 +1,16 @@
 //! In-memory index of the node's pods and containers, used by logs, exec and eviction. Each pod's actor updates its
 //! entry.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::Pod as RuntimePod;
-
 use crate::objects::Key;
 use crate::spec::translate::PodPaths;
 use crate::storage::exposed;
 use crate::storage::local_storage::StorageUsage;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use skiff_runtime::Pod as RuntimePod;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 /// A read-only snapshot of a pod.
 #[derive(Clone, Default)]

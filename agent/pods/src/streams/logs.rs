@@ -3,15 +3,14 @@
 //! A log is a current file plus numbered rotated files, in the runtime's format (`TIME STREAM TAG TEXT`). A follower is
 //! woken by inotify, continues across rotations and stops when the container exits.
 
+use bytes::Bytes;
+use k8s_openapi::jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-use bytes::Bytes;
-use k8s_openapi::jiff::Timestamp;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 

@@ -7,18 +7,17 @@ pub mod logs;
 pub mod processes;
 pub mod relay;
 
-use bytes::Bytes;
-use skiff_runtime::ExecSpec;
-use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
-
 use crate::probes::netns;
 use built_in::BuiltIn;
+use bytes::Bytes;
 use directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use error::StreamError;
 use logs::LogRange;
 use relay::{ExecStream, Peer};
+use skiff_runtime::ExecSpec;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
 /// A request for container logs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

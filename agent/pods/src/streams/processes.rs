@@ -1,11 +1,10 @@
 //! Describes the processes of a container from `/proc`. Source: proc_pid_stat(5).
 
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
-
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
 /// The kernel reports times in hundredths of a second (`USER_HZ`).
 const TICK_MS: u64 = 10;

@@ -4,16 +4,14 @@
 //! Queues are bounded, so a slow client applies backpressure and loses nothing. When the client disconnects, the
 //! process still gets the input already received, then EOF.
 
-use std::time::Duration;
-
+use super::error::StreamError;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use skiff_runtime::{ExecIo, Terminal};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-use super::error::StreamError;
 
 /// Queue length. Together with the chunk size, it bounds memory per direction.
 const QUEUE_MAX: usize = 8;

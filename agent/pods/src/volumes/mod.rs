@@ -5,19 +5,17 @@
 pub mod mount_options;
 pub mod var_log;
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf};
-
+use crate::objects::{Key, ObjectMap};
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolume, Pod, Volume};
 use skiff_csi::convert::is_block;
 use skiff_runtime::Tmpfs;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::quantity::Quantity;
 use skiff_volumes::{KubeletDir, MountSpec};
-
-use crate::objects::{Key, ObjectMap};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
 use var_log::VarLog;
 
 /// The location and content source of a volume.

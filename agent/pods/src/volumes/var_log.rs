@@ -4,13 +4,12 @@
 //! The agent always reaches a pod's logs through its own log directory. On a host's main node, the entry there is a
 //! link into `/var/log/pods`. It tells this node's pods from another kubelet's, and keeps older releases working.
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use skiff_runtime::Mount;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
-
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use skiff_runtime::Mount;
 
 const VAR_LOG: &str = "/var/log";
 /// The kubelet cuts link names to this length, before `.log`.

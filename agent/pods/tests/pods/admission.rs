@@ -1,9 +1,8 @@
 //! Node admission of pods that bypass the scheduler.
 
+use super::fixture::{Node, Test, equal, once, ready, script, with};
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
-
-use super::fixture::{Node, Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
     ("admission::a_pod_that_does_not_fit_is_rejected", a_pod_that_does_not_fit_is_rejected),

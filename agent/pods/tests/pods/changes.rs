@@ -1,9 +1,8 @@
 //! Tests of changes to a running pod: ephemeral containers, storage limits and image patches.
 
+use super::fixture::{IMAGE, Test, equal, once, ready, script, with};
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
-
-use super::fixture::{IMAGE, Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
     ("changes::ephemeral_container_runs_once", ephemeral_container_runs_once),

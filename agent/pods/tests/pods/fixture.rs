@@ -1,12 +1,5 @@
 //! Test fixture: a node in a temporary directory, with one image, a loopback-only network and a pod manager.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodStatus};
@@ -20,6 +13,12 @@ use skiff_pods::{
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
 use skiff_test_support::{TIMEOUT, require_program, require_root};
 use skiff_volumes::{Cluster, KubeletDir, VolumeManager};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 pub const IMAGE: &str = "localhost/shell:v1";

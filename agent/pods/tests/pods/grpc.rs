@@ -1,7 +1,6 @@
 //! gRPC probe tests. This binary runs as the server, and a service is healthy while a file with its name exists.
 
-use std::convert::Infallible;
-
+use super::fixture::{Test, once, ready, script, with_echo};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -9,8 +8,7 @@ use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{Test, once, ready, script, with_echo};
+use std::convert::Infallible;
 
 pub const TESTS: &[Test] = &[("grpc::readiness_follows_a_service", readiness_follows_a_service)];
 

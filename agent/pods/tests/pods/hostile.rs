@@ -1,10 +1,9 @@
 //! Tests with resource-hungry containers: each is limited and reported in an event, without affecting its neighbour.
 
+use super::fixture::{Test, equal, once, ready, script, with};
 use libtest_mimic::Failed;
 use skiff_json::json;
 use skiff_pods::SoftEviction;
-
-use super::fixture::{Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
     ("hostile::limits_are_enforced_and_reported", limits_are_enforced_and_reported),

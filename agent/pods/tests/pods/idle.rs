@@ -1,12 +1,10 @@
 //! Tests that an idle agent uses no CPU, even after unusual states, and that repeated failures produce one event with a
 //! count.
 
-use std::time::Duration;
-
+use super::fixture::{IMAGE, Test, equal, with};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{IMAGE, Test, equal, with};
+use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("idle::unusual_states_use_no_cpu", unusual_states_use_no_cpu),

@@ -1,11 +1,9 @@
 //! Pod lifecycle tests, from creation to termination.
 
-use std::sync::Arc;
-
+use super::fixture::{IMAGE, Test, UNLUCKY, equal, ready, with, with_echo};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{IMAGE, Test, UNLUCKY, equal, ready, with, with_echo};
+use std::sync::Arc;
 
 pub const TESTS: &[Test] = &[
     ("life::everything_at_once", everything_at_once),

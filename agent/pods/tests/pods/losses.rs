@@ -1,7 +1,6 @@
 //! Tests of pod recovery after a crashed or outdated per-pod shim process (helper), or lost on-disk pod state.
 
-use std::sync::Arc;
-
+use super::fixture::{Node, Test, equal, once, script, with};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use libtest_mimic::Failed;
@@ -9,9 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use skiff_json::json;
 use skiff_pods::{TokenRequest, TokenSource};
 use skiff_runtime::{ContainerSpec, PodSpec, SeccompProfile, Security};
+use std::sync::Arc;
 use tokio::sync::watch;
-
-use super::fixture::{Node, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("losses::init_reruns_but_completed_containers_do_not", init_reruns_but_completed_containers_do_not),

@@ -1,13 +1,11 @@
 //! Volume mount tests: propagation, `fsGroup` and devices.
 
+use super::fixture::{Test, equal, once, script, with};
+use libtest_mimic::Failed;
+use skiff_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::sync::Arc;
-
-use libtest_mimic::Failed;
-use skiff_json::{Value, json};
-
-use super::fixture::{Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("mounts::mounts_propagate_between_containers", mounts_propagate_between_containers),

@@ -1,13 +1,11 @@
 //! Tests of pods that use PersistentVolumes.
 
-use std::sync::Arc;
-
+use super::fixture::{IMAGE, Test, equal, with};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
 use skiff_types::local_volumes;
-
-use super::fixture::{IMAGE, Test, equal, with};
+use std::sync::Arc;
 
 pub const TESTS: &[Test] = &[
     ("persistent::data_persists_until_volume_is_deleted", data_persists_until_volume_is_deleted),

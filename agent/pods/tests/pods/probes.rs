@@ -1,11 +1,9 @@
 //! Tests of probe timing, target and header fields.
 
-use std::time::Instant;
-
+use super::fixture::{Test, equal, once, ready, script, with_echo};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{Test, equal, once, ready, script, with_echo};
+use std::time::Instant;
 
 pub const TESTS: &[Test] = &[
     ("probes::honours_delay_host_and_headers", honours_delay_host_and_headers),

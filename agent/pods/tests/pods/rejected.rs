@@ -1,9 +1,8 @@
 //! Tests of rejected pod settings, and of those allowed in a pod's own namespaces.
 
+use super::fixture::{IMAGE, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{IMAGE, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("rejected::rejects_host_sysctls", rejects_host_sysctls),

@@ -1,10 +1,9 @@
 //! Pod-level resources, and their resize in place.
 
+use super::fixture::{Node, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
 use skiff_pods::{ExecRequest, Output};
-
-use super::fixture::{Node, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("resources::containers_follow_the_pods_limits", containers_follow_the_pods_limits),

@@ -1,9 +1,8 @@
 //! Tests of container-level restart policies and rules.
 
+use super::fixture::{Node, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
-
-use super::fixture::{Node, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("restarts::own_policies_and_rules", own_policies_and_rules),

@@ -1,13 +1,12 @@
 //! Tests that pod spec settings take effect: CPU weights, names, namespaces, devices and termination messages.
 
+use super::fixture::{IMAGE, Node, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use skiff_json::{Value, json};
 use skiff_pods::PodEvent;
 use skiff_runtime::cgroup::Cgroup;
 use skiff_runtime::{ContainerSpec, Device, PodSpec};
-
-use super::fixture::{IMAGE, Node, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("settings::qos_class_weight_sums_its_pods", qos_class_weight_sums_its_pods),

@@ -1,12 +1,11 @@
 //! Logs, exec, attach and port forwarding of real pods.
 
+use super::fixture::{IMAGE, Node, Test, equal, with, with_echo};
 use bytes::Bytes;
 use libtest_mimic::Failed;
 use skiff_json::json;
 use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use super::fixture::{IMAGE, Node, Test, equal, with, with_echo};
 
 pub const TESTS: &[Test] = &[
     ("streams::a_followed_log_ends_with_its_instance", a_followed_log_ends_with_its_instance),

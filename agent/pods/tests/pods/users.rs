@@ -1,9 +1,8 @@
 //! Pods with `hostUsers: false`.
 
+use super::fixture::{IMAGE, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use skiff_json::json;
-
-use super::fixture::{IMAGE, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] =
     &[("users::user_namespaces_stay_distinct_after_restart", user_namespaces_stay_distinct_after_restart)];

@@ -1,11 +1,9 @@
 //! Owners, modes and sizes of the files that the agent writes into volumes.
 
-use std::sync::Arc;
-
+use super::fixture::{Node, Test, equal, once, script, with};
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
-
-use super::fixture::{Node, Test, equal, once, script, with};
+use std::sync::Arc;
 
 pub const TESTS: &[Test] = &[
     ("volumes::owners_and_modes", owners_and_modes),

@@ -158,13 +158,9 @@ mod tests {
 
     #[test]
     fn ports_are_written_with_their_protocol_or_without() {
-        for (text, expected) in [
-            ("80", Some((80, "TCP"))),
-            ("53/udp", Some((53, "UDP"))),
-            ("0", None),
-            ("http", None),
-            ("80/ICMP", None),
-        ] {
+        for (text, expected) in
+            [("80", Some((80, "TCP"))), ("53/udp", Some((53, "UDP"))), ("0", None), ("http", None), ("80/ICMP", None)]
+        {
             let target = target(text).ok();
             assert_eq!(target.as_ref().map(|t| (t.port, t.protocol.as_str())), expected, "{text:?}");
         }

@@ -180,7 +180,11 @@ mod tests {
 
         let replica_set = "ReplicaSet";
         check(&[("a", replica_set), ("b", replica_set), ("c", replica_set)], 200, &[]);
-        check(&[("a", replica_set), ("a", replica_set), ("a", replica_set), ("a", replica_set)], 200, &["p0 a b", "p1 a c"]);
+        check(
+            &[("a", replica_set), ("a", replica_set), ("a", replica_set), ("a", replica_set)],
+            200,
+            &["p0 a b", "p1 a c"],
+        );
         check(&[("a", replica_set), ("a", replica_set), ("a", replica_set), ("a", replica_set)], 600, &["p0 a b"]);
         check(&[("a", "DaemonSet"), ("a", "DaemonSet"), ("a", "DaemonSet")], 200, &[]);
     }

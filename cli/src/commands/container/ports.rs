@@ -173,7 +173,8 @@ mod tests {
     fn parses_published_ports() {
         let check = |text: &str, expected: Option<&str>| {
             let parsed = parse(text).ok();
-            let formatted = parsed.as_ref().map(|ports| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+            let formatted =
+                parsed.as_ref().map(|ports| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
             assert_eq!(formatted.as_deref(), expected, "{text}");
             for published in parsed.into_iter().flatten() {
                 assert_eq!(published.to_string().parse::<PublishedPort>().ok(), Some(published));

@@ -151,7 +151,8 @@ mod tests {
     fn table_columns_follow_the_options() {
         let table = json!({"columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "IP", "priority": 1}, {"name": "Age", "priority": 0}],
             "rows": [{"cells": ["web", "10.42.0.3", "5s"], "object": {"metadata": {"namespace": "shop", "labels": {"a": "b"}}}}]});
-        let check = |options: TableOptions, expected: &str| assert_eq!(TablePrinter::new(options).text(&table), expected);
+        let check =
+            |options: TableOptions, expected: &str| assert_eq!(TablePrinter::new(options).text(&table), expected);
 
         check(TableOptions::default(), "NAME   AGE\nweb    5s\n");
         check(

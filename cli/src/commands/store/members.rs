@@ -101,13 +101,7 @@ mod tests {
         let member = |id, name: &str| pb::Member { id, name: name.into(), ..Default::default() };
         let members = [member(0xa1, "one"), member(0xb2, "two"), member(0xc3, "two")];
 
-        for (text, expected) in [
-            ("one", Some(0xa1)),
-            ("b2", Some(0xb2)),
-            ("two", None),
-            ("three", None),
-            ("", None),
-        ] {
+        for (text, expected) in [("one", Some(0xa1)), ("b2", Some(0xb2)), ("two", None), ("three", None), ("", None)] {
             assert_eq!(find(&members, text).ok(), expected, "{text}");
         }
     }

@@ -14,16 +14,15 @@ use crate::owned::matches;
 use crate::parent::{BURST, Parent, Workload, create_burst};
 use crate::{Controller, Reads, backoff, pods, replacement, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
+use members::{ReplicaSetState, SETS};
+pub(crate) use rank::rank;
 use rank::related_per_node;
+pub(crate) use replication_controller::ReplicationControllers;
 use skiff_types::bug;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use spares::Replica;
 use status::status;
 use std::sync::Arc;
-
-use members::{ReplicaSetState, SETS};
-pub(crate) use rank::rank;
-pub(crate) use replication_controller::ReplicationControllers;
 
 pub(crate) struct ReplicaSets;
 

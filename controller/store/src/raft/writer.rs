@@ -9,7 +9,6 @@ use crate::disk::log::{Log, is_full};
 use crate::raft::replica::{Input, Persist};
 use crate::raft::shared::Shared;
 use crate::snapshots::incoming;
-
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;

@@ -3,12 +3,11 @@
 //! Texts that are subject to expansion retain their quotes and escapes, which [`crate::expand`] removes. Unsupported
 //! syntax is rejected here by name.
 
-use std::time::Duration;
-
 use super::duration;
 use super::lines::{HereDocument, Line};
 use super::words::{first, flags, json, split, unquoted};
 use crate::error::{Error, Result, SourceLine};
+use std::time::Duration;
 
 /// An instruction and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]

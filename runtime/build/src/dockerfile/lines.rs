@@ -2,9 +2,8 @@
 //!
 //! Source: Dockerfile reference, "Format", "Parser directives", "Here-Documents".
 
-use crate::error::{Error, Result, SourceLine};
-
 use super::words::{split, unquoted};
+use crate::error::{Error, Result, SourceLine};
 
 /// Maximum Dockerfile size. Larger data belongs in a context file.
 pub const FILE_BYTES_MAX: usize = 4 << 20;

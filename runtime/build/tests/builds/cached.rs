@@ -1,9 +1,8 @@
 //! Tests of the layer cache of image builds.
 
+use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_build::{BuildOptions, Builder, Keep};
-
-use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("cached::rebuilds_only_changed_steps", rebuilds_only_changed_steps),

@@ -1,13 +1,12 @@
 //! Test fixture: a builder and a context in a temporary directory, removed even if the test fails.
 
+use libtest_mimic::Failed;
+use skiff_build::{BuildEvent, BuildOptions, Builder, Error, build};
+use skiff_runtime::{ContainerSpec, ImageRecord, PodSpec, Runtime, RuntimeConfig};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-
-use libtest_mimic::Failed;
-use skiff_build::{BuildEvent, BuildOptions, Builder, Error, build};
-use skiff_runtime::{ContainerSpec, ImageRecord, PodSpec, Runtime, RuntimeConfig};
 use tokio::io::AsyncReadExt;
 
 /// A test and its name.

@@ -1,9 +1,8 @@
 //! Tests that build images and run them.
 
+use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_build::{BuildOptions, Builder};
-
-use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("images::built_and_run", built_and_run),

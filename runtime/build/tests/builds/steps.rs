@@ -1,11 +1,9 @@
 //! Tests of Dockerfile `RUN` steps: their environment, cleanup and error reports.
 
-use std::time::Duration;
-
+use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
 use skiff_build::{BuildOptions, Builder};
-
-use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
+use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("steps::a_failure_shows_its_line", a_failure_shows_its_line),

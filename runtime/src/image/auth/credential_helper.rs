@@ -3,13 +3,11 @@
 //!
 //! They run only for the configuration of the user at the command line, never for a pull secret.
 
-use std::io::{self, Write};
-use std::process::{Command, Stdio};
-
-use serde_json::Value;
-
 use super::credentials::Credentials;
 use crate::image::name::ImageName;
+use serde_json::Value;
+use std::io::{self, Write};
+use std::process::{Command, Stdio};
 
 impl Credentials {
     /// [`Credentials::from_docker_config`] for the user's own configuration: its credential helper is run first.

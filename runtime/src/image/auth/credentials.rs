@@ -1,12 +1,11 @@
 //! Registry credentials, and their lookup in Docker configuration files.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
-use serde_json::Value;
-
 use super::pattern;
 use crate::image::digest::Digest;
 use crate::image::name::ImageName;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use serde_json::Value;
 
 /// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,11 +2,6 @@
 //!
 //! Nothing is unpacked again: the overlayfs upper directory of one step becomes a lower layer of the next.
 
-use std::fs;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
-
 use crate::error::{Context, Result, on};
 use crate::image::digest::{Digest, Hashing};
 use crate::image::name::ImageName;
@@ -15,6 +10,10 @@ use crate::image::store::index::{ImageRecord, LayerRecord};
 use crate::image::{CONFIG_TYPE, Descriptor, LAYER_TYPE};
 use crate::overlay::{Overlay, create_upper_dirs, with_mounted};
 use crate::sys;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 /// A temporary directory on the store's file system, removed on drop.
 #[derive(Debug)]

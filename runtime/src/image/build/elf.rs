@@ -1,11 +1,10 @@
 //! Finds the loader and transitive shared libraries of an ELF-64 program (`PT_INTERP`, `DT_NEEDED`, `DT_RUNPATH`). The
 //! search follows ld.so(8), without its cache.
 
+use crate::error::{Context, Error, Result, on};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-use crate::error::{Context, Error, Result, on};
 
 const PT_LOAD: u64 = 1;
 const PT_DYNAMIC: u64 = 2;

@@ -1,10 +1,5 @@
 //! Builds a single-layer image from a list of files, offline and reproducibly.
 
-use std::fs;
-use std::io::Cursor;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-
 use super::elf;
 use crate::error::{Context, Error, Result, on};
 use crate::image::name::ImageName;
@@ -12,6 +7,10 @@ use crate::image::store::content::ImageStore;
 use crate::image::store::index::ImageRecord;
 use crate::image::{CONFIG_TYPE, ConfigBlob, Descriptor, ImageConfig, LAYER_TYPE, RootFs, architecture};
 use crate::sys;
+use std::fs;
+use std::io::Cursor;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 
 enum Content {
     Bytes(Vec<u8>, u32),

@@ -5,11 +5,10 @@
 //! their number, exceeds a limit. It measures entries by the library's rules, so the two always agree on where a header
 //! is.
 
+use super::pax::PaxFields;
 use parking_lot::Mutex;
 use std::io::{self, Read};
 use std::sync::Arc;
-
-use super::pax::PaxFields;
 
 /// Size limit of one extended record, which holds names and all extended attributes (file systems allow 64 KiB of
 /// those).

@@ -1,11 +1,6 @@
 //! Atomic layer unpacking: a layer is unpacked to a staging directory, verified, synced and then renamed into place. A
 //! layer at its final path is therefore complete and matches its digest.
 
-use std::fs;
-use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
-
 use super::guard::TarGuard;
 use super::outline::Outline;
 use super::unpack::{decompress, unpack};
@@ -15,6 +10,10 @@ use crate::image::digest::Hashing;
 use crate::image::store::content::ImageStore;
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::LayerRecord;
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 
 /// A staged layer, deleted on drop unless it is committed.
 pub struct StagedLayer {

@@ -5,6 +5,11 @@
 //! An outline is a gzip stream of records: a path length and a byte count (8 bytes each, little-endian), then the path
 //! of the file with those bytes or, if the path is empty, the bytes themselves.
 
+use crate::sys;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use nix::fcntl::OFlag;
 use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,13 +17,6 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
-use nix::fcntl::OFlag;
-
-use crate::sys;
 
 /// Uncompressed size limit, enough for 250,000 files. A larger layer gets no outline.
 const OUTLINE_BYTES_MAX: usize = 256 << 20;

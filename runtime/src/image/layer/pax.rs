@@ -2,12 +2,11 @@
 //!
 //! The tar library splits records at line feeds, which names and binary attribute values may contain.
 
+use nix::sys::time::TimeSpec;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-
-use nix::sys::time::TimeSpec;
 
 /// One entry's record; empty if it has none.
 pub struct PaxFields(pub Vec<u8>);

@@ -2,14 +2,6 @@
 //! not parsed until its digest matches the image's configuration. After any failure, the layer is fetched from the
 //! image's source.
 
-use std::fs;
-use std::io::{self, Write};
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::io::AsyncReadExt as _;
-use tokio::time::{Instant, timeout_at};
-
 use super::install::{LayerVisibility, StagedLayer};
 use super::outline;
 use super::peers::{LayerOffer, Peers};
@@ -20,6 +12,12 @@ use crate::image::store::content::ImageStore;
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::LayerRecord;
 use crate::image::{Manifest, blocking};
+use std::fs;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout_at};
 
 /// Smaller layers are faster to download than to look up on peers.
 const MIN_SHARED_BYTES: u64 = 1 << 20;

@@ -4,20 +4,6 @@
 //! is never followed. Whiteouts (`.wh.x`, `.wh..wh..opq`: OCI image specification, layer.md) are converted to the
 //! overlayfs form: a 0/0 character device, or the attribute `trusted.overlay.opaque`.
 
-use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
-
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
-use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
-use tar::{Archive, Entry, EntryType};
-
 use super::guard::{CONTENT_BYTES_MAX, PATH_BYTES_MAX, TarGuard, limit_exceeded};
 use super::outline::Outline;
 use super::pax::PaxFields;
@@ -25,6 +11,18 @@ use super::sparse::{self, SparseMap};
 use super::zstd::MultiFrameDecoder;
 use crate::implicit_dirs;
 use crate::sys::{self, EntryKind};
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use tar::{Archive, Entry, EntryType};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";

@@ -1,10 +1,9 @@
 //! Multi-frame Zstandard decoder, including skippable frames (RFC 8878, 3.1). Podman's `zstd:chunked` uses one frame
 //! per file, and the library reads only one frame.
 
-use std::io::{self, BufRead, Read};
-
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use std::io::{self, BufRead, Read};
 
 /// Reads the concatenated content of all frames.
 pub struct MultiFrameDecoder<R> {

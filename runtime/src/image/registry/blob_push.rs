@@ -3,18 +3,16 @@
 //! Every registry accepts a blob in one part, so that comes first. A proxy in front of one may limit the size or the
 //! duration of a request, or check the token only after the body has arrived. The blob is then sent in chunks.
 
+use super::distribution::{RegistryError, Repository};
+use crate::image::digest::Digest;
+use futures_util::{Stream, stream};
+use reqwest::{StatusCode, Url};
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-use futures_util::{Stream, stream};
-use reqwest::{StatusCode, Url};
-
-use super::distribution::{RegistryError, Repository};
-use crate::image::digest::Digest;
 
 /// The chunk sizes to fall back to. The last one is nginx's default limit for a request.
 const CHUNK_BYTES: [u64; 2] = [16 << 20, 1 << 20];

@@ -6,11 +6,13 @@
 //!
 //! Source: OCI Distribution Specification, "Pull" and "Push"; Distribution's "Token Authentication Specification".
 
-use std::collections::HashMap;
-use std::ops::Range;
-use std::sync::Arc;
-use std::time::Duration;
-
+use super::challenge::Challenge;
+use super::hosts::Endpoint;
+use super::ssrf::AddressPolicy;
+use super::tls::client_config;
+use crate::error::Error;
+use crate::image::auth::credentials::{Credentials, IDENTITY_TOKEN};
+use crate::image::digest::Digest;
 use futures_util::{Stream, TryStreamExt as _};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
@@ -19,15 +21,11 @@ use reqwest::header::{
     RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
-
-use super::challenge::Challenge;
-use super::hosts::Endpoint;
-use super::ssrf::AddressPolicy;
-use super::tls::client_config;
-use crate::error::Error;
-use crate::image::auth::credentials::{Credentials, IDENTITY_TOKEN};
-use crate::image::digest::Digest;
 
 /// Error bodies are truncated to this size.
 const ERROR_BYTES_MAX: usize = 16 << 10;

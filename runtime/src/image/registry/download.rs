@@ -3,17 +3,15 @@
 //! The manifest gives the blob's length and digest. Extra bytes are rejected, and a download that makes almost no
 //! progress is aborted.
 
-use std::time::Duration;
-
-use reqwest::header::CONTENT_RANGE;
-use reqwest::{Response, StatusCode};
-use tokio::time::{Instant, timeout_at};
-
 use super::distribution::{RegistryError, Repository};
 use crate::image::blocking;
 use crate::image::digest::Digest;
 use crate::image::store::content::ImageStore;
 use crate::image::store::upload::Upload;
+use reqwest::header::CONTENT_RANGE;
+use reqwest::{Response, StatusCode};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// Bytes buffered before each write.
 const CHUNK_BYTES: usize = 1 << 20;

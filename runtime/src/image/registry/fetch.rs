@@ -1,12 +1,6 @@
 //! Pulls one image from one repository: manifest, configuration, then layers, a few at a time. Finished layers are
 //! unpacked while others are still downloading.
 
-use std::collections::BTreeMap;
-
-use futures_util::TryStreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use tokio::sync::Semaphore;
-
 use super::distribution::{RegistryError, Repository};
 use super::download::download;
 use crate::image::digest::Digest;
@@ -17,6 +11,10 @@ use crate::image::progress::{ProgressMeter, PullProgress};
 use crate::image::store::content::{DOCUMENT_BYTES_MAX, ImageStore};
 use crate::image::store::index::LayerRecord;
 use crate::image::{Descriptor, Manifest, blocking, choose_for};
+use futures_util::TryStreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use std::collections::BTreeMap;
+use tokio::sync::Semaphore;
 
 /// Maximum concurrent blob downloads.
 const FETCHES_MAX: usize = 3;

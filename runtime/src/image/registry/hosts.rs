@@ -3,20 +3,18 @@
 //! Each registry has a directory, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`; a mirror's may have
 //! `password`. They are read on each pull, so a pod that is waiting for its image gets it as soon as the file exists.
 
-use std::io::{self, Read};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use reqwest::Url;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-
 use crate::error::{Context, Error, Result, on};
 use crate::image::auth::credentials::Credentials;
 use crate::image::auth::providers::CredentialProviders;
 use crate::image::layer::peers::Peers;
 use crate::image::name::ImageName;
+use reqwest::Url;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use std::io::{self, Read};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The machine-wide registry configuration directory.
 pub const REGISTRIES_DIR: &str = "/etc/skiff/registries";

@@ -1,8 +1,6 @@
 //! Image pull entry points: the order in which mirrors, the registry and credentials are tried. Mirrors come first, and
 //! receive only their own credentials.
 
-use std::path::{Path, PathBuf};
-
 use super::advice::{Attempt, explain};
 use super::distribution::{RegistryError, Repository};
 use super::fetch::Fetch;
@@ -17,6 +15,7 @@ use crate::image::progress::PullProgress;
 use crate::image::store::content::ImageStore;
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::{ImageRecord, PullAccess};
+use std::path::{Path, PathBuf};
 
 /// The reason one endpoint did not provide an image.
 struct Failure {

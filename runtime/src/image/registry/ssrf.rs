@@ -4,15 +4,13 @@
 //! A name is checked by the addresses that are actually dialled, since a separate lookup could return different ones
 //! (DNS rebinding).
 
+use crate::destination::{Blocked, TenantFilter, check_address, current_tenant};
 use parking_lot::Mutex;
+use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
-
-use reqwest::Url;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-
-use crate::destination::{Blocked, TenantFilter, check_address, current_tenant};
 
 const PROXY_VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
 

@@ -3,13 +3,12 @@
 //! Small registries usually have one self-signed certificate, which `openssl req -x509` marks as a CA. WebPKI rejects
 //! that as a server certificate. It is accepted here if it is exactly the configured one.
 
-use std::sync::Arc;
-
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use std::sync::Arc;
 
 /// A TLS configuration that trusts these CAs and the system's, because layers and tokens may come from other hosts.
 pub fn client_config(configured: &[CertificateDer<'static>]) -> Result<ClientConfig, Error> {

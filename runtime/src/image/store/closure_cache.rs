@@ -1,11 +1,10 @@
 //! Cache of the blob and manifest digests that an image manifest or index references, directly or transitively.
 //! Manifests are immutable, and each uncached lookup would read and hash every document.
 
+use crate::image::digest::Digest;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-use crate::image::digest::Digest;
 
 /// Maximum total number of cached digests, about 20 MB.
 const CACHED_DIGESTS_MAX: usize = 200_000;

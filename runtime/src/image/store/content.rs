@@ -7,15 +7,6 @@
 //! Processes may share a store. Each has a private working directory, changes the index under a lock, and reloads it
 //! after another process changes it. Garbage collection does not run while more than one process has the store open.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::SystemTime;
-
 use super::closure_cache::ClosureCache;
 use super::index::{ImageRecord, Index, IndexFile, LayerRecord, PullAccess};
 use crate::error::{Context, Error, Result, on};
@@ -27,6 +18,14 @@ use crate::image::registry::hosts::RegistryHosts;
 use crate::image::{ConfigBlob, Manifest, architecture, choose_for};
 use crate::owned::{ProcessDir, lock_dir};
 use crate::private;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::SystemTime;
 
 /// Size limit for manifests and configurations, which are read into memory.
 pub(in crate::image) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;

@@ -1,17 +1,15 @@
 //! Fills an empty volume from an image, as Docker does.
 
+use crate::copy_tree::{self, SpecialFiles, copy_metadata, inside};
+use crate::error::{Context, Error, Result};
+use crate::image::ImageStore;
+use crate::sys::open_in_root;
+use nix::fcntl::OFlag;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-
-use nix::fcntl::OFlag;
-
-use crate::copy_tree::{self, SpecialFiles, copy_metadata, inside};
-use crate::error::{Context, Error, Result};
-use crate::image::ImageStore;
-use crate::sys::open_in_root;
 
 /// Holds the copy until it is complete, so that an interrupted one is not mistaken for data.
 const STAGING: &str = ".skiff-copy-up";

@@ -1,14 +1,12 @@
 //! Minimum free disk space that the image store must leave unused. A server stores the cluster state on the same disk
 //! and stops when it is full.
 
+use super::content::ImageStore;
+use crate::error::{Error, Result};
+use nix::sys::statvfs::statvfs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-
-use nix::sys::statvfs::statvfs;
-
-use super::content::ImageStore;
-use crate::error::{Error, Result};
 
 /// Upper bound of the reserve.
 const RESERVE_MAX: u64 = 2 << 30;

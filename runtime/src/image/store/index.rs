@@ -1,20 +1,18 @@
 //! The local image store's metadata database: a record per image, persisted in one file that other processes may also
 //! write.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-
-use serde::{Deserialize, Serialize};
-use serde_json::json;
-
 use crate::error::{Context, Error, Result, on};
 use crate::image::ImageConfig;
 use crate::image::auth::credentials::Credentials;
 use crate::image::digest::Digest;
 use crate::image::name::ImageName;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 /// Length of a layer's directory name: short, because all lower directories of an overlay must fit into one page, but
 /// long enough to avoid collisions.

@@ -4,18 +4,16 @@
 //! References come only from the documents: an index lists manifests, and a manifest lists blobs (OCI image
 //! specification, image-index.md and manifest.md).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::Write;
-
-use serde::Deserialize;
-
 use super::closure_cache::ManifestClosure;
 use super::content::{GcStats, ImageStore};
 use crate::error::{Context, Error, Result, on};
 use crate::image::digest::Digest;
 use crate::image::document::decode;
 use crate::image::{ConfigBlob, Descriptor, INDEX_TYPE, MANIFEST_TYPE, architecture, choose_for, nullable};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Write;
 
 /// Maximum nesting of indexes.
 const DEPTH_MAX: usize = 4;

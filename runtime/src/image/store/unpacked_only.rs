@@ -1,11 +1,10 @@
 //! The image store's mode on nodes, which retains only unpacked layers: a layer's blob is deleted once it is unpacked,
 //! and other nodes get a tar rebuilt from the files.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-
 use super::content::ImageStore;
 use super::index::LayerRecord;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 impl ImageStore {
     /// Deletes the layer blobs of all current and future images. They can then be run, but not exported, pushed or

@@ -1,14 +1,13 @@
 //! Chunked blob uploads into the store. The digest is computed incrementally, so the blob is not read again. An
 //! unfinished upload is deleted on drop.
 
-use std::fs;
-use std::io::Write;
-use std::path::PathBuf;
-
 use super::content::ImageStore;
 use crate::error::{Context, Result, on};
 use crate::image::build::commit::ScratchDir;
 use crate::image::digest::{Digest, Hashing};
+use std::fs;
+use std::io::Write;
+use std::path::PathBuf;
 
 /// A blob upload in progress.
 pub struct Upload {

@@ -1,15 +1,13 @@
 //! Image pull tests of per-registry configuration: mirrors, TLS trust, credential scope and error messages.
 
-use std::sync::Arc;
-
+use super::server::{Image, Server, challenge, layer, respond};
+use super::{TestStore, block_on, fails};
+use crate::fixture::{ensure_that, equal};
 use libtest_mimic::Failed;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
 use skiff_runtime::image::architecture;
-
-use super::server::{Image, Server, challenge, layer, respond};
-use super::{TestStore, block_on, fails};
-use crate::fixture::{ensure_that, equal};
+use std::sync::Arc;
 
 fn new_ca(name: &str) -> Result<(CertificateParams, KeyPair), Failed> {
     let mut params = CertificateParams::new([name.to_owned()])?;

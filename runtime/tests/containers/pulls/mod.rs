@@ -9,14 +9,12 @@ mod server;
 mod tokens;
 mod transfers;
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-
+use super::fixture::{Test, ensure_that};
 use libtest_mimic::Failed;
 use skiff_runtime::image::Credentials;
 use skiff_runtime::{ImageRecord, ImageStore};
-
-use super::fixture::{Test, ensure_that};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub const TESTS: &[Test] = &[
     ("pulls::trusts_custom_ca_per_registry", hosts::trusts_custom_ca_per_registry),

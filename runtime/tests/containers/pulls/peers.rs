@@ -1,17 +1,15 @@
 //! Peer-to-peer layer transfer tests: layers must match the registry's bytes, and only public layers are shared.
 
-use std::io::{Cursor, Write as _};
-use std::sync::{Arc, Mutex};
-
-use futures_util::future::BoxFuture;
-use libtest_mimic::Failed;
-use skiff_runtime::image::{LayerOffer, Peers};
-use tar::EntryType;
-use tokio::io::AsyncRead;
-
 use super::server::{Image, Server, challenge, layer};
 use super::{TestStore, entries_at_depth, fails};
 use crate::fixture::{ensure_that, equal};
+use futures_util::future::BoxFuture;
+use libtest_mimic::Failed;
+use skiff_runtime::image::{LayerOffer, Peers};
+use std::io::{Cursor, Write as _};
+use std::sync::{Arc, Mutex};
+use tar::EntryType;
+use tokio::io::AsyncRead;
 
 const LARGE: usize = (1 << 20) + 7;
 

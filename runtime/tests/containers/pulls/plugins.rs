@@ -1,14 +1,12 @@
 //! Credential provider plugin tests. The plugin is a shell with a script as its argument.
 
-use std::path::Path;
-
-use libtest_mimic::Failed;
-use serde_json::{Value, json};
-use skiff_runtime::image::{CredentialProviders, ImageName};
-
 use super::server::{Image, Server, challenge};
 use super::{TestStore, fails};
 use crate::fixture::{ensure_that, equal};
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+use skiff_runtime::image::{CredentialProviders, ImageName};
+use std::path::Path;
 
 const VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";
 

@@ -1,13 +1,11 @@
 //! Tests of which registry requests an image pull sends, and which cached content it may reuse.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use libtest_mimic::Failed;
-use skiff_runtime::image::{Credentials, ImageName, ProgressMeter, architecture};
-
 use super::server::{Image, Server, challenge, layer, respond};
 use super::{TestStore, block_on, fails};
 use crate::fixture::{ensure_that, equal};
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Credentials, ImageName, ProgressMeter, architecture};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub fn a_cached_image_needs_only_head_requests() -> Result<(), Failed> {
     let (machine, server) = (TestStore::new()?, Image::index(&[(architecture(), layer("a", 1))]).nested().serve());

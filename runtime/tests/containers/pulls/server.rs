@@ -1,14 +1,13 @@
 //! Mock registry on 127.0.0.1 with scripted raw responses, and test images for it to serve.
 
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use serde_json::json;
+use skiff_runtime::image::{Digest, architecture, decompress};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use serde_json::json;
-use skiff_runtime::image::{Digest, architecture, decompress};
 
 /// The head of a request, line by line.
 #[derive(Clone)]

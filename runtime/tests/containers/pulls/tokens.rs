@@ -1,14 +1,12 @@
 //! Tests of pulls and pushes at registries that require bearer tokens.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-
-use libtest_mimic::Failed;
-use skiff_runtime::image::{Digest, ImageName};
-
 use super::server::{Image, RawResponse, Request, Server, layer, respond};
 use super::{TestStore, block_on, fails};
 use crate::fixture::{ensure_that, equal};
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Digest, ImageName};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 fn demand_token(request: &Request) -> RawResponse {
     let realm = format!("http://{}/token", request.header("host").unwrap_or_default());

@@ -1,15 +1,13 @@
 //! Layer download tests: dropped connections, concurrent unpacking and content that differs from the manifest.
 
-use std::io::{self, Read as _};
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
-
-use libtest_mimic::Failed;
-use skiff_runtime::image::{Digest, ImageName, ProgressMeter, PullProgress};
-
 use super::server::{Image, RawResponse, Request, Server, layer, raw, respond};
 use super::{TestStore, block_on, entries_at_depth, fails};
 use crate::fixture::{ensure_that, equal};
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Digest, ImageName, ProgressMeter, PullProgress};
+use std::io::{self, Read as _};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 /// Starts a registry that behaves normally except for the first layer.
 fn except(layers: &[Vec<u8>], handler: impl Fn(&Request, &[u8]) -> RawResponse + Send + Sync + 'static) -> Server {

@@ -1,19 +1,17 @@
 //! The body of a pod's response. Reading it to its end returns an HTTP/1 connection to the pool.
 
-use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-
-use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::task::JoinHandle;
-
 use super::connection::{Connection, IdleConnections};
 use super::decoder::Decoder;
 use super::response::Framing;
 use crate::request::client_body::LINGER_IDLE;
 use crate::request::upload::Progress;
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::task::JoinHandle;
 
 /// Sends the rest of a request after the pod has responded.
 pub struct UploadTask {

@@ -1,5 +1,6 @@
 //! HTTP/1 connections to a pod: their buffers, and the list of idle ones.
 
+use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::io;
@@ -7,8 +8,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
-
-use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
 

@@ -3,11 +3,10 @@
 //!
 //! Source: RFC 9112, sections 6.3 ("Message Body Length") and 7.1 ("Chunked Transfer Coding").
 
-use std::io;
-
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::Frame;
+use std::io;
 
 /// Maximum fields in a head or in trailers.
 pub const FIELDS_MAX: usize = 100;

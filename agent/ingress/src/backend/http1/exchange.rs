@@ -1,17 +1,15 @@
 //! One HTTP/1.1 request to a pod, up to the head of its response.
 
-use std::future::poll_fn;
-use std::io;
-use std::sync::Arc;
-
-use http::{Method, Request, Response, StatusCode};
-use tokio::io::{AsyncRead, AsyncWriteExt as _};
-
 use super::body::{PodBody, UploadTask};
 use super::connection::{Connection, IdleConnections, Input};
 use super::request::{Encoder, UploadError, encode_head, upload};
 use super::response::{self, Framing, Head, to_response};
 use crate::request::upload::Upload;
+use http::{Method, Request, Response, StatusCode};
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
 
 /// Sends a request, of which only the body is consumed. The connection goes to `idle` after the response.
 pub async fn send(

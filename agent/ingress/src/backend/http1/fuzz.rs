@@ -3,22 +3,6 @@
 //! It generates valid messages, damages most of them, and delivers them in pieces. `SKIFF_FUZZ_SECONDS` sets the
 //! duration, and `SKIFF_FUZZ_SEED` the first seed.
 
-use parking_lot::Mutex;
-use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
-
-use bytes::{Bytes, BytesMut};
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use percent_encoding::percent_decode;
-use skiff_test_support::Random;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-
 use super::connection::{Connection, Input};
 use super::inbound::Inbound;
 use super::{exchange, response};
@@ -26,6 +10,20 @@ use crate::request::headers::ClientInfo;
 use crate::request::simple::{self, Routable};
 use crate::request::upload::Upload;
 use crate::routing::routes::ListenPort;
+use bytes::{Bytes, BytesMut};
+use http::{Method, Request, Response};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use percent_encoding::percent_decode;
+use skiff_test_support::Random;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 /// Inserted into messages, and used as bodies. Separated by `|`.
 const FRAGMENTS: &[u8] =

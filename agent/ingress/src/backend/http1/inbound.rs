@@ -4,19 +4,17 @@
 //! Closing a socket with unread input resets the connection, and a client that is still sending then loses the
 //! response. So the rest of its input is read and discarded first. Source: RFC 9112, section 9.6 ("Tear-down").
 
+use super::connection::Input;
+use super::scanner::{Position, Scanner};
+use crate::request::client_body::{LINGER_IDLE, LINGER_MAX};
+use bytes::Buf as _;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
-
-use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
-
-use super::connection::Input;
-use super::scanner::{Position, Scanner};
-use crate::request::client_body::{LINGER_IDLE, LINGER_MAX};
 
 pub struct Inbound<S> {
     stream: S,

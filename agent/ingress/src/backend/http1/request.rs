@@ -1,19 +1,17 @@
 //! Writes an HTTP/1.1 request. The framing headers are derived from the body, so a pod always finds the end of the
 //! request where the proxy does.
 
-use std::future::poll_fn;
-use std::io::{self, Write as _};
-use std::pin::Pin;
-use std::task::Poll;
-
+use super::decoder::number;
+use super::response::list;
 use bytes::{Buf as _, Bytes};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRAILER, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 use hyper::body::Body;
+use std::future::poll_fn;
+use std::io::{self, Write as _};
+use std::pin::Pin;
+use std::task::Poll;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
-
-use super::decoder::number;
-use super::response::list;
 
 /// Fields that a recipient needs before the body (RFC 9110, section 6.5.1).
 const NEVER_TRAILERS: [&str; 12] = [

@@ -2,15 +2,13 @@
 //!
 //! Source: RFC 9112, sections 6.3 ("Message Body Length") and 9.3 ("Persistence").
 
-use std::io;
-use std::mem::MaybeUninit;
-
+use super::decoder::{Decoder, FIELDS_MAX, invalid, number};
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use hyper::ext::ReasonPhrase;
-
-use super::decoder::{Decoder, FIELDS_MAX, invalid, number};
+use std::io;
+use std::mem::MaybeUninit;
 
 const HEAD_BYTES_MAX: usize = 408 << 10;
 /// hyper reuses the map for the client's next request, to which the proxy adds its forwarding headers.

@@ -3,10 +3,9 @@
 //!
 //! hyper parses the result, and alone decides where a request ends. After anything unexpected, bytes pass unchanged.
 
+use super::decoder::{chunk_size, number};
 use bytes::BytesMut;
 use percent_encoding::percent_encode_byte;
-
-use super::decoder::{chunk_size, number};
 
 /// hyper rejects a longer line.
 const LINE_BYTES_MAX: usize = 64 << 10;

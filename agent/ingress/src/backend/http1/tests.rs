@@ -1,20 +1,18 @@
 //! Framing tables for the HTTP/1.1 client. Each response is read at once, and in pieces down to single bytes.
 
-use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-
-use bytes::Bytes;
-use http::{HeaderMap, Request};
-use http_body_util::BodyExt as _;
-use hyper::body::{Body, Frame, SizeHint};
-use tokio::io::{AsyncRead, ReadBuf};
-
 use super::connection::{Connection, IdleConnections};
 use super::exchange::send;
 use super::request::{Encoder, encode_head, upload};
 use crate::request::upload::Upload;
+use bytes::Bytes;
+use http::{HeaderMap, Request};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body, Frame, SizeHint};
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, ReadBuf};
 
 /// A pod that sends at most `piece` bytes for each read. A final `$` closes the connection.
 struct Script {

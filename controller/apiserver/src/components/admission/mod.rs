@@ -30,7 +30,6 @@ mod webhook;
 pub mod webhook_cache;
 
 use super::call::Call;
-
 use skiff_api::admission::webhook::Reinvocation;
 use skiff_api::status::Status;
 use skiff_json::Value;

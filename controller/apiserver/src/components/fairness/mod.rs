@@ -1,9 +1,6 @@
 //! API Priority and Fairness: queues requests until their priority level has free concurrency (a seat), as decided by
 //! [`skiff_api::fairness`]. Only HTTP requests are limited; in-process writes and node reports are never delayed.
 
-use skiff_daemon::metrics::{self, labels};
-use skiff_daemon::tasks::TaskResult;
-
 use super::auth::user::UserInfo;
 use crate::protocol::http::request::RequestInfo;
 use crate::storage::keys;
@@ -15,6 +12,8 @@ use skiff_api::fairness::{
     Classifier, Dispatched, FlowRequest, FlowSchema, GROUP, PriorityLevel, QueuePosition, Seat, Seats,
 };
 use skiff_api::status::Status;
+use skiff_daemon::metrics::{self, labels};
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};

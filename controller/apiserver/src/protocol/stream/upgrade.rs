@@ -1,5 +1,6 @@
 //! Upgrades an HTTP request to WebSocket (RFC 6455) or SPDY/3.1.
 
+use super::spdy::Session;
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
@@ -14,8 +15,6 @@ use hyper_util::rt::TokioIo;
 use skiff_api::status::Status;
 use std::io;
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
-
-use super::spdy::Session;
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// The largest message that a client may send. kubectl's are 32 KiB, and Ansible's 1 MiB and a byte; the Python

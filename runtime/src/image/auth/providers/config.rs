@@ -1,11 +1,9 @@
 //! The kubelet's CredentialProviderConfig (v1): the provider programs and the images that they match.
 
-use std::time::Duration;
-
-use serde::Deserialize;
-
 use crate::image::auth::pattern;
 use crate::image::duration;
+use serde::Deserialize;
+use std::time::Duration;
 
 const VERSION: &str = "kubelet.config.k8s.io/v1";
 /// Supported plugin API versions, which are equivalent.

@@ -7,16 +7,15 @@ mod config;
 mod plugin;
 mod response;
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
 use super::credentials::Credentials;
 use super::pattern;
 use crate::error::{Context, Error, Result, on};
 use crate::image::name::ImageName;
 use plugin::Plugin;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// A machine's plugins. Clones share the response cache.
 #[derive(Clone, Default)]

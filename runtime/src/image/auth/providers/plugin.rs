@@ -1,18 +1,16 @@
 //! Runs one credential provider plugin: a request on stdin, a response on stdout. Runs are serialized, and skipped
 //! while a cached response is valid.
 
-use std::io;
-use std::path::PathBuf;
-use std::process::Stdio;
-use std::time::{Duration, Instant};
-
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Mutex;
-
 use super::config::Provider;
 use super::response::CachedResponse;
 use crate::image::auth::credentials::Credentials;
 use crate::image::name::ImageName;
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Mutex;
 
 /// The kubelet's timeout.
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);

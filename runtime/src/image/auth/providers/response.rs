@@ -1,14 +1,12 @@
 //! Responses of kubelet credential provider plugins (CredentialProviderResponse), with their cache scope and lifetime.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-
-use serde::Deserialize;
-
 use crate::image::auth::credentials::Credentials;
 use crate::image::auth::pattern;
 use crate::image::duration;
 use crate::image::name::ImageName;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
