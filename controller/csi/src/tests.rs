@@ -8,7 +8,7 @@ use skiff_reconcile::{Liveness, NodeLiveness};
 use skiff_types::fencing::{FENCES, UNREACHABLE};
 use skiff_view::{Key, Resource, View};
 
-const GOING: &str = "2026-01-01T00:00:00Z";
+const DELETED_AT: &str = "2026-01-01T00:00:00Z";
 
 /// `group/plural/namespace/name`, and the object; its uid is its name.
 type Object = (&'static str, Value);
@@ -16,8 +16,8 @@ type Object = (&'static str, Value);
 /// The fixture is driver `d` on node `b`, and its volume `v` bound to PVC `c`. Later objects replace earlier ones, and
 /// null removes them. Node `a` is unreachable if `lapsed` is set.
 #[track_caller]
-fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
-    let usual = [
+fn check(more: &[Object], lapsed: Option<bool>, expected: &[&str]) {
+    let defaults = [
         ("/pods/kube-system/d", json!({"metadata": {"labels": {LABEL: "d"}}, "spec": {"nodeName": "b"}})),
         ("storage.k8s.io/csinodes//a", json!({"spec": {"drivers": [{"name": "d", "nodeID": "A"}]}})),
         ("storage.k8s.io/csinodes//b", json!({"spec": {"drivers": [{"name": "d", "nodeID": "B"}]}})),
@@ -25,16 +25,18 @@ fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
         ("/persistentvolumeclaims/n/c", json!({"spec": {"volumeName": "v"}})),
         volume("Delete", "Bound"),
     ];
+
     let mut view = View::default();
-    for (path, object) in usual.iter().chain(more) {
+    for (path, object) in defaults.iter().chain(more) {
         let [group, plural, namespace, name] = path.split('/').collect::<Vec<_>>()[..] else { panic!("{path}") };
-        let mut whole = object.clone();
+        let mut stored = object.clone();
         for (field, value) in [("namespace", namespace), ("name", name), ("uid", name)] {
-            whole["metadata"][field] = value.into();
+            stored["metadata"][field] = value.into();
         }
-        let bytes = (!object.is_null()).then(|| whole.to_string().into_bytes());
+        let bytes = (!object.is_null()).then(|| stored.to_string().into_bytes());
         view.apply(&Resource::new(group, "v1", plural), &Key::new(namespace, name), bytes.as_deref()).unwrap();
     }
+
     let lost = lapsed.map(|lapsed| {
         (
             "a".to_owned(),
@@ -45,17 +47,19 @@ fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
             },
         )
     });
-    let said = |work: Work| match work {
+
+    let describe = |work: Work| match work {
         Work::Stuck(why) => why,
         Work::Call(call, _) => format!("{} {:?}", call.nodes.join(","), call.request),
-        Work::Write(Write::Delete(of)) => format!("delete {}", of.key),
+        Work::Write(Write::Delete(target)) => format!("delete {}", target.key),
         Work::Write(Write::Create(value) | Write::Change(_, value) | Write::Status(_, value)) => value.to_string(),
         Work::Write(Write::Event(_, message)) => message,
     };
+
     let world = CsiState { view: &view, liveness: &Liveness(lost.into_iter().collect()) };
-    let found: Vec<_> = jobs(&world).into_iter().map(|job| said(job.work)).collect();
-    let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(line, part)| line.contains(part));
-    assert!(fits, "{found:?} instead of {expect:?}");
+    let found: Vec<_> = jobs(&world).into_iter().map(|job| describe(job.work)).collect();
+    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(line, part)| line.contains(part));
+    assert!(fits, "{found:?} instead of {expected:?}");
 }
 
 fn volume(policy: &str, phase: &str) -> Object {
@@ -65,8 +69,8 @@ fn volume(policy: &str, phase: &str) -> Object {
     ("/persistentvolumes//v", json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}}))
 }
 
-fn attachment(going: Option<&str>) -> Object {
-    let metadata = json!({"deletionTimestamp": going, "finalizers": ["external-attacher/d"], "annotations": {"csi.alpha.kubernetes.io/node-id": "A"}});
+fn attachment(deleted_at: Option<&str>) -> Object {
+    let metadata = json!({"deletionTimestamp": deleted_at, "finalizers": ["external-attacher/d"], "annotations": {"csi.alpha.kubernetes.io/node-id": "A"}});
     let spec = json!({"nodeName": "a", "source": {"persistentVolumeName": "v"}});
     ("storage.k8s.io/volumeattachments//x", json!({"metadata": metadata, "spec": spec, "status": {"attached": true}}))
 }
@@ -89,6 +93,7 @@ fn detaches_only_when_released_or_fenced() {
             json!({"spec": {"nodeName": node, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}}),
         )
     };
+
     check(&[pod("/pods/n/p", "a"), pod("/pods/n/q", "b")], None, &[r#""nodeName":"a""#, "Multi-Attach"]);
     check(&[attachment(None), ("/nodes//a", json!({}))], None, &["delete x", r#""volumesAttached":[{"name""#]);
     check(&[node("")], None, &[r#""volumesAttached":[]"#]);
@@ -98,17 +103,20 @@ fn detaches_only_when_released_or_fenced() {
     check(&[attachment(None), node(UNREACHABLE)], Some(true), &["delete x"]);
     check(&[attachment(None), node(UNREACHABLE), pod("/pods/n/p", "a")], Some(true), &[]);
     check(&[attachment(None), node("node.kubernetes.io/out-of-service")], None, &["delete x"]);
-    check(&[attachment(Some(GOING)), node("")], None, &[]);
-    check(&[attachment(Some(GOING)), pod("/pods/n/q", "b")], None, &["Multi-Attach", "b Detach"]);
+    check(&[attachment(Some(DELETED_AT)), node("")], None, &[]);
+    check(&[attachment(Some(DELETED_AT)), pod("/pods/n/q", "b")], None, &["Multi-Attach", "b Detach"]);
 }
 
 #[test]
 fn deletes_unused_data_through_trusted_node() {
-    let (gone, released) = (|| ("/persistentvolumeclaims/n/c", Value::Null), || volume("Delete", "Released"));
+    let gone = || ("/persistentvolumeclaims/n/c", Value::Null);
+    let released = || volume("Delete", "Released");
+
     check(&[gone(), released()], None, &["b Delete"]);
     check(&[released()], None, &[]);
     check(&[gone(), volume("Retain", "Released")], None, &[]);
     check(&[gone(), released(), attachment(None), node("")], None, &[]);
+
     let own = |kind: &str| {
         let owner = json!({"apiVersion": "v1", "kind": kind, "name": "a", "uid": "a", "controller": true});
         json!({"metadata": {"labels": {LABEL: "d"}, "ownerReferences": [owner]}, "spec": {"nodeName": "a"}})
@@ -125,10 +133,12 @@ fn clone_source_must_be_owned_and_compatible() {
         let spec = json!({"storageClassName": "k", "dataSourceRef": source, "volumeMode": mode, "resources": {"requests": {"storage": size}}});
         ("/persistentvolumeclaims/n/copy", json!({"metadata": metadata, "spec": spec}))
     };
+
     let mut source = json!({"kind": "PersistentVolumeClaim", "name": "c"});
     check(&[claim(&source, "2", "Filesystem")], None, &[r#"volume: Some(Handle { id: "h" })"#]);
     check(&[claim(&source, "1", "Filesystem")], None, &["request at least that"]);
     check(&[claim(&source, "2", "Block")], None, &["another volumeMode"]);
+
     source["namespace"] = "other".into();
     check(&[claim(&source, "2", "Filesystem")], None, &["own namespace"]);
 
@@ -136,6 +146,7 @@ fn clone_source_must_be_owned_and_compatible() {
     let snapshot = json!({"spec": {"source": {"volumeSnapshotContentName": "t"}}, "status": {"boundVolumeSnapshotContentName": "t"}});
     let content = json!({"spec": {"driver": "d", "volumeSnapshotRef": {"namespace": "other", "name": "s", "uid": "theirs"}},
         "status": {"readyToUse": true, "snapshotHandle": "secret"}});
+
     let stolen = [
         claim(&source, "2", "Filesystem"),
         ("snapshot.storage.k8s.io/volumesnapshots/n/s", snapshot),

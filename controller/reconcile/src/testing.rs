@@ -89,6 +89,7 @@ impl World {
             virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
+
         let mut world = World {
             view: empty_view(),
             liveness: Liveness::default(),
@@ -182,8 +183,8 @@ impl World {
     fn line(&self, action: &Action) -> String {
         let name_of = |object: &Value| {
             let meta = &object["metadata"];
-            let made_up = meta["generateName"].as_str().map(|name| format!("{name}*"));
-            let name = meta["name"].as_str().map(str::to_owned).or(made_up).unwrap_or_default();
+            let generated = meta["generateName"].as_str().map(|name| format!("{name}*"));
+            let name = meta["name"].as_str().map(str::to_owned).or(generated).unwrap_or_default();
             Key::new(meta["namespace"].as_str().unwrap_or_default(), name)
         };
         let word = |object: &Value, field: &str| object[field].as_str().unwrap_or_default().to_owned();
@@ -192,6 +193,7 @@ impl World {
             Action::Update { resource, object, subresource } => {
                 let key = name_of(object);
                 let sub = subresource.map(|sub| format!("/{sub}")).unwrap_or_default();
+
                 let known = self.objects.get(&(resource.plural.clone(), key.clone())).unwrap_or(&Value::Null);
                 assert_eq!(
                     object["metadata"]["resourceVersion"], "7",
@@ -254,14 +256,15 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
                 let gone = old.keys().filter(|field| !new.contains_key(*field));
                 for field in new.keys().chain(gone) {
                     let path = if path.is_empty() { field.clone() } else { format!("{path}.{field}") };
-                    let of = |map: &skiff_json::Map| map.get(field).cloned().unwrap_or_default();
-                    walk(&path, &of(old), &of(new), out);
+                    let field_of = |map: &skiff_json::Map| map.get(field).cloned().unwrap_or_default();
+                    walk(&path, &field_of(old), &field_of(new), out);
                 }
             }
             (_, Value::String(text)) => out.push(format!("{path}={text}")),
             (_, after) => out.push(format!("{path}={after}")),
         }
     }
+
     let mut out = Vec::new();
     walk("", before, after, &mut out);
     out.sort();
@@ -286,8 +289,8 @@ fn fields(patch: &Value) -> Vec<String> {
 }
 
 /// Asserts the plan for `key` in `world`.
-pub fn check(what: &str, world: &World, controller: &dyn Controller, key: &str, expect: &[&str]) {
-    assert_eq!(world.lines(&world.plan(controller, key)), expect, "{what}");
+pub fn check(what: &str, world: &World, controller: &dyn Controller, key: &str, expected: &[&str]) {
+    assert_eq!(world.lines(&world.plan(controller, key)), expected, "{what}");
 }
 
 /// A view of a cluster that serves the built-in kinds, and has no objects yet.

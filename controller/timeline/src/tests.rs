@@ -37,7 +37,7 @@ impl World {
         world
     }
 
-    fn with<T>(&mut self, work: impl FnOnce(&mut Recorder, &Observation<'_>) -> T) -> T {
+    fn with_recorder<T>(&mut self, work: impl FnOnce(&mut Recorder, &Observation<'_>) -> T) -> T {
         let silence_ms = |node: &str| Some(self.silent.get(node).map_or(0, |last_ms| self.now_ms - last_ms));
         let at =
             Observation { now_ms: self.now_ms, view: &self.view, liveness: &self.liveness, silence_ms: &silence_ms };
@@ -50,7 +50,7 @@ impl World {
         let rates = self.rates;
         let sum = |from_ms, to_ms| rates.map(|rate| rate * (to_ms - from_ms) as f64 / 1000.0);
         let traffic = TrafficSource { since_ms: 0, bucket_ms: 250, sum: &sum };
-        for (id, incident) in self.with(|recorder, at| recorder.tick(at, &traffic)) {
+        for (id, incident) in self.with_recorder(|recorder, at| recorder.tick(at, &traffic)) {
             self.writes += 1;
             match incident {
                 Some(incident) => self.stored.insert(id, skiff_json::from_value(json!(incident)).unwrap()),
@@ -63,7 +63,7 @@ impl World {
     fn change_leader(&mut self) {
         self.liveness = Liveness::default();
         let stored = self.stored.clone().into_values();
-        self.with(|recorder, at| *recorder = Recorder::new(stored, at));
+        self.with_recorder(|recorder, at| *recorder = Recorder::new(stored, at));
     }
 
     fn apply(&mut self, plural: &str, name: &str, object: Option<Value>) {
@@ -72,6 +72,7 @@ impl World {
             "endpointslices" => "discovery.k8s.io",
             _ => "apps",
         };
+
         let (namespace, name) = name.split_once('/').unwrap_or(("", name));
         let json = object.map(|mut object| {
             let created = jiff::Timestamp::from_second(self.now_ms / 1000).unwrap().to_string();
@@ -84,9 +85,10 @@ impl World {
             }
             object.to_string().into_bytes()
         });
+
         let resource = Resource::new(group, "v1", plural);
         let change = self.view.apply(&resource, &Key::new(namespace, name), json.as_deref()).unwrap();
-        self.with(|recorder, at| recorder.observe(&change, at));
+        self.with_recorder(|recorder, at| recorder.observe(&change, at));
     }
 
     fn put(&mut self, plural: &str, name: &str, object: Value) {
@@ -131,7 +133,7 @@ impl World {
             self.silent.remove(node);
         }
         let change = Change::synthetic(Resource::new("", "v1", "nodes"), Key::new("", node));
-        self.with(|recorder, at| recorder.observe(&change, at));
+        self.with_recorder(|recorder, at| recorder.observe(&change, at));
     }
 
     /// The stored history, with a line for each incident and workload: `STEP FROM..TO LONGESTxCOUNT`.
@@ -142,24 +144,26 @@ impl World {
             };
             phases.iter().map(text).collect()
         };
+
         let mut lines = Vec::new();
-        for one in self.stored.values() {
-            let end = one.outcome.zip(one.end_ms).map(|(outcome, ms)| format!(" {outcome:?} {}", ms - EPOCH_MS));
-            let interrupted = if one.interrupted { " interrupted" } else { "" };
+        for incident in self.stored.values() {
+            let end =
+                incident.outcome.zip(incident.end_ms).map(|(outcome, ms)| format!(" {outcome:?} {}", ms - EPOCH_MS));
+            let interrupted = if incident.interrupted { " interrupted" } else { "" };
             lines.push(format!(
                 "{}/{}{}{interrupted}{}",
-                one.kind,
-                one.name,
+                incident.kind,
+                incident.name,
                 end.unwrap_or_default(),
-                phases(&one.phases)
+                phases(&incident.phases)
             ));
-            lines.extend(one.workloads.iter().map(|w| format!("  {}/{}{}", w.kind, w.name, phases(&w.phases))));
+            lines.extend(incident.workloads.iter().map(|w| format!("  {}/{}{}", w.kind, w.name, phases(&w.phases))));
         }
         lines
     }
 
-    fn count(&self, of: IncidentType) -> usize {
-        self.stored.values().filter(|one| one.r#type == of).count()
+    fn count(&self, incident_type: IncidentType) -> usize {
+        self.stored.values().filter(|incident| incident.r#type == incident_type).count()
     }
 }
 
@@ -184,6 +188,7 @@ fn failing_over() -> World {
 #[test]
 fn failover_has_a_time_for_each_step() {
     let mut world = failing_over();
+
     world.at(1520).pod("scaled-up", "b", "Ready", json!({}));
     world.at(1600).pod("spare", "b", "Running", spare());
     world.at(1601).endpoints("!on-a on-b !spare");
@@ -191,17 +196,20 @@ fn failover_has_a_time_for_each_step() {
     world.at(1753).endpoints("!on-a on-b spare");
     world.at(9000).set_lost("a", false);
     world.at(9020).endpoints("on-a on-b spare");
-    let expect = [
+
+    let expected = [
         "Node/a Returned 9000, Detection 0..1000 1000x1",
         "  Deployment/web, Withdrawal 1000..1007 7x1, Creation 1000..1500 500x1, Scheduling 1500..1510 10x1, \
          Start 1510..1600 90x1, Readiness 1600..1750 150x1, Endpoint 1750..1753 3x1, Restoration 9000..9020 20x1",
     ];
-    assert_eq!(world.at(10_000).history(), expect);
+    assert_eq!(world.at(10_000).history(), expected);
+
     let incident = world.stored.values().next().unwrap().clone().restricted(None, true).unwrap();
     assert_eq!(incident.recovered_ms, Some(EPOCH_MS + 1753));
     let pods: Vec<_> =
         incident.workloads[0].pods.iter().map(|pod| (&*pod.name, &*pod.node, pod.phases.len())).collect();
     assert_eq!(pods, [("spare", "b", 5)]);
+
     let writes = world.writes;
     assert!(!world.at(30_000).recorder.is_active());
     assert_eq!(world.writes, writes, "an idle cluster writes nothing");
@@ -212,19 +220,22 @@ fn fenced_pod_is_replaced_under_its_own_name() {
     let mut world = World::new();
     let member = |uid: &str| json!({"uid": uid, "ownerReferences": owner("StatefulSet", "db")});
     world.pod("db-0", "a", "Ready", member("old"));
+
     world.at(1000).set_lost("a", true);
     world.at(2000).pod("db-1", "b", "Ready", member("scaled-up"));
     world.at(5500).apply("pods", "d/db-0", None);
     world.at(5510).pod("db-0", "", "Pending", member("new"));
     world.at(5600).pod("db-0", "b", "Ready", member("new"));
-    let expect = "  StatefulSet/db, Creation 1000..5510 4510x1, Scheduling 5510..5600 90x1, Start 5600..5600 0x1, \
+
+    let expected = "  StatefulSet/db, Creation 1000..5510 4510x1, Scheduling 5510..5600 90x1, Start 5600..5600 0x1, \
                   Readiness 5600..5600 0x1";
-    assert_eq!(world.at(6000).history()[1], expect);
+    assert_eq!(world.at(6000).history()[1], expected);
 }
 
 #[test]
 fn new_leader_continues_a_failover_without_inventing_times() {
     let mut world = failing_over();
+
     world.at(1700).recorder = Recorder::default();
     world.pod("spare", "b", "Running", spare());
     world.at(2500).change_leader();
@@ -234,12 +245,13 @@ fn new_leader_continues_a_failover_without_inventing_times() {
     world.at(3500).set_lost("a", true);
     world.at(60_000).set_lost("a", false);
     world.at(60_020).endpoints("on-a on-b spare");
-    let expect = [
+
+    let expected = [
         "Node/a Returned 60000 interrupted, Detection 0..1000 1000x1",
         "  Deployment/web, Withdrawal 1000..1007 7x1, Creation 1000..1500 500x1, Scheduling 1500..1510 10x1, \
          Endpoint 2600..2604 4x1, Restoration 60000..60020 20x1",
     ];
-    assert_eq!(world.at(61_000).history(), expect);
+    assert_eq!(world.at(61_000).history(), expected);
 }
 
 #[test]
@@ -247,6 +259,7 @@ fn rollout_begins_with_a_new_template() {
     let mut world = World::new();
     world.at(10).deployment("d/web", 2, "v1", 2);
     assert!(!world.recorder.is_active(), "scaling is no rollout");
+
     world.at(100).deployment("d/web", 3, "typo", 0);
     world.at(200).deployment("d/web", 4, "v2", 0);
     for (ms, new, old) in [(210, "x", "on-a"), (400, "y", "on-b")] {
@@ -255,11 +268,13 @@ fn rollout_begins_with_a_new_template() {
         world.at(ms + 50).pod(old, "a", "Ready", json!({"deletionTimestamp": "2000-01-01T00:00:00Z"}));
         world.at(ms + 52).endpoints(&format!("!{old}"));
     }
+
     world.at(500).deployment("d/web", 4, "v2", 2);
     world.at(600).pod("scaled-up", "a", "Ready", json!({}));
     world.at(700).deployment("d/other", 1, "v1", 0);
     world.at(800).apply("deployments", "d/other", None);
-    let expect = [
+
+    let expected = [
         "Deployment/web Superseded 200",
         "  Deployment/web",
         "Deployment/web Complete 500",
@@ -268,7 +283,7 @@ fn rollout_begins_with_a_new_template() {
         "Deployment/other Deleted 800",
         "  Deployment/other",
     ];
-    assert_eq!(world.at(2000).history(), expect);
+    assert_eq!(world.at(2000).history(), expected);
 }
 
 fn failing_pod(world: &mut World, name: &str, mut metadata: Value, state: Value) {
@@ -291,7 +306,8 @@ fn rollout_keeps_the_failure_of_its_pods_unless_it_completes() {
     failing_pod(&mut world, "d/y", json!({}), json!({"terminated": {"exitCode": 1}}));
     world.at(300).deployment("d/web", 3, "v2", 2);
 
-    let failures: Vec<_> = world.at(2000).stored.values().map(|one| one.workloads[0].failure.as_deref()).collect();
+    let failures: Vec<_> =
+        world.at(2000).stored.values().map(|incident| incident.workloads[0].failure.as_deref()).collect();
     assert_eq!(failures, [Some("container c cannot start (ErrImagePull)"), None]);
 }
 
@@ -318,9 +334,11 @@ fn spare_that_crashes_or_waits_for_the_lost_node_replaces_nothing() {
 fn large_rollout_is_one_small_record_written_once_a_second() {
     let mut world = World::new();
     world.deployment("d/web", 2, "v2", 0);
+
     for n in 0..5000 {
         world.at(n * 2).pod(&format!("p{n}"), "a", "Ready", json!({}));
     }
+
     let incident = world.at(11_000).stored.values().next().unwrap();
     assert_eq!(incident.workloads[0].count(Step::Readiness), 5000);
     assert!(json!(incident).to_string().len() < 5000);
@@ -332,18 +350,22 @@ fn floods_evict_only_their_own_kind() {
     let mut world = failing_over();
     world.deployment("quiet/app", 1, "v1", 0);
     (2..300).for_each(|n| world.at(n * 1000).deployment("d/web", n, &n.to_string(), 0));
+
     for n in 300..400 {
         world.at(n * 10_000).set_lost("b", n % 2 == 0);
     }
     world.at(5_000_000);
+
     for n in 0..500 {
         world.put("nodes", &format!("n{n}"), json!({}));
         world.set_lost(&format!("n{n}"), true);
     }
     world.at(5_001_000);
+
     assert_eq!((world.count(IncidentType::Rollout), world.count(IncidentType::Failover)), (1 + 50, 1 + 20 + 20));
-    assert_eq!(world.stored.values().map(|one| one.other_nodes).sum::<u32>(), 480);
+    assert_eq!(world.stored.values().map(|incident| incident.other_nodes).sum::<u32>(), 480);
     assert!(world.history()[0].starts_with("Node/a"));
+
     (0..300).for_each(|n| world.deployment(&format!("n{n}/app{n}"), 1, "v1", 0));
     assert_eq!(world.at(5_003_000).count(IncidentType::Rollout), 200);
 }
@@ -355,17 +377,22 @@ fn requester_sees_only_permitted_namespaces() {
     world.at(1).set_lost("a", true);
     world.at(2).deployment("e/app", 1, "v1", 0);
     world.recorder.elected("s2", Election::default(), EPOCH_MS + 3);
-    let check = |world: &World, namespace, may_list_nodes, expect: &str| {
-        let visible = world.stored.values().filter_map(|one| one.clone().restricted(namespace, may_list_nodes));
-        let names =
-            |one: Incident| format!("{}({})", one.name, one.workloads.iter().map(|w| &*w.name).collect::<String>());
-        assert_eq!(visible.map(names).collect::<Vec<_>>().join(" "), expect, "{namespace:?} {may_list_nodes}");
+
+    let check = |world: &World, namespace, may_list_nodes, expected: &str| {
+        let visible =
+            world.stored.values().filter_map(|incident| incident.clone().restricted(namespace, may_list_nodes));
+        let names = |incident: Incident| {
+            format!("{}({})", incident.name, incident.workloads.iter().map(|w| &*w.name).collect::<String>())
+        };
+        assert_eq!(visible.map(names).collect::<Vec<_>>().join(" "), expected, "{namespace:?} {may_list_nodes}");
     };
+
     check(world.at(2000), None, true, "a(webalone) app(app) s2()");
     check(&world, None, false, "a(webalone) app(app)");
     check(&world, Some("d"), false, "a(web)");
     check(&world, Some("e"), true, "a(alone) app(app)");
     check(&world, Some("f"), true, "");
+
     world.apply("namespaces", "e", None);
     check(world.at(4000), None, true, "a(web) s2()");
 }
@@ -376,17 +403,20 @@ fn owner_references_neither_leak_names_nor_inflate_the_record() {
     world.pod("e/foreign", "a", "Ready", json!({}));
     world.pod("e/long", "a", "Ready", json!({"ownerReferences": owner("Job", &"é".repeat(100_000))}));
     world.at(1).set_lost("a", true);
+
     assert_eq!(world.at(500).history()[2..], ["  ReplicaSet/web-1".into(), format!("  Job/{}", "é".repeat(126))]);
 }
 
 #[test]
 fn rates_cover_the_failover_but_not_a_late_return() {
     let mut world = failing_over();
+
     world.rates = [100.0, 2.5];
     world.at(10_000).change_leader();
     world.rates = [99.0, 2.0];
     world.at(11_000);
     world.at(3_600_000).set_lost("a", false);
+
     let rates = world.at(3_601_000).stored.values().next().unwrap().traffic.clone().unwrap();
     assert_eq!(
         rates,

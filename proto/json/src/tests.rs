@@ -29,7 +29,9 @@ fn every_way_of_reading_and_writing_agrees() {
     for _ in 0..500 {
         let expected = sample(&mut rng, 4);
         let text = expected.to_string();
-        let (lazy, eager) = (parse_lazily(text.as_bytes()).expect(&text), text.parse::<Value>().unwrap());
+        let lazy = parse_lazily(text.as_bytes()).expect(&text);
+        let eager = text.parse::<Value>().unwrap();
+
         for value in [&lazy, &eager, &to_value(&expected).unwrap()] {
             assert_eq!(value.to_string(), text);
             assert_eq!(crate::to_string(value).unwrap(), text);
@@ -46,16 +48,20 @@ fn damaged_text_is_accepted_only_if_serde_accepts_it() {
     let damage = b"\"\\{}[],:0-e.utfn \x01\xff";
     for _ in 0..5000 {
         let mut bytes = sample(&mut rng, 3).to_string().into_bytes();
-        let (at, byte) = (rng.random_range(0..bytes.len()), damage[rng.random_range(0..damage.len())]);
+        let at = rng.random_range(0..bytes.len());
+        let byte = damage[rng.random_range(0..damage.len())];
         match rng.random_range(0..4) {
             0 => bytes.truncate(at),
             1 => bytes.insert(at, byte),
             2 => drop(bytes.remove(at)),
             _ => bytes[at] = byte,
         }
-        let (lazy, eager) = (parse_lazily(&bytes), crate::from_slice::<Value>(&bytes).ok());
+
+        let lazy = parse_lazily(&bytes);
+        let eager = crate::from_slice::<Value>(&bytes).ok();
         assert!(lazy == eager || lazy.is_none() && bytes.contains(&b' '), "{}", String::from_utf8_lossy(&bytes));
     }
+
     for (depth, is_read) in [(127, true), (128, false), (100_000, false)] {
         let text = "[".repeat(depth) + &"]".repeat(depth);
         assert_eq!((parse_lazily(text.as_bytes()).is_some(), text.parse::<Value>().is_ok()), (is_read, is_read));
@@ -67,9 +73,11 @@ fn damaged_text_is_accepted_only_if_serde_accepts_it() {
 fn a_map_behaves_alike_with_and_without_its_index() {
     let mut rng = StdRng::seed_from_u64(3);
     for keys in [8, 60, 200] {
-        let (mut map, mut expected) = (Map::new(), serde_json::Map::new());
+        let mut map = Map::new();
+        let mut expected = serde_json::Map::new();
         for step in 0..1500 {
-            let (key, before) = (rng.random_range(0..keys).to_string(), (map.clone(), expected.clone()));
+            let key = rng.random_range(0..keys).to_string();
+            let before = (map.clone(), expected.clone());
             match rng.random_range(0..50) {
                 0 => {
                     map.retain(|name, _| !name.ends_with(&key));
@@ -95,10 +103,12 @@ fn a_change_leaves_clones_and_other_parts_alone() {
     let old = parse_lazily(text.as_bytes()).unwrap();
     let mut new = old.clone();
     assert!(new.pointer_mut("/status/absent").is_none() && new.is_copy_of(&old));
+
     new["spec"]["list"][1]["y"]["z"] = json!(3);
     assert_eq!((old.to_string(), new.to_string()), (text.into(), text.replace('2', "3")));
     assert!(new["status"].is_copy_of(&old["status"]) && new["spec"]["list"][0].is_copy_of(&old["spec"]["list"][0]));
     assert!(!new["spec"].is_copy_of(&old["spec"]) && new != old);
+
     assert_eq!(json!({"a": 1, "b": [null]}), json!({"b": [null], "a": 1}));
 }
 
@@ -119,12 +129,15 @@ fn derived_types_and_literals_convert_as_with_serde_json() {
         Tuple(u8, f32),
         Struct { by_port: BTreeMap<u16, ()> },
     }
+
     let shapes =
         [Shape::Unit, Shape::Newtype(Some('x')), Shape::Tuple(1, 0.5), Shape::Struct { by_port: [(80, ())].into() }];
     let value = json!({format!("k{}", 1): shapes, "n": -1 + 3, ("p"): [1, [], {"q": null}, "a".len(),],});
     let expected = serde_json::json!({"k1": shapes, "n": 2, "p": [1, [], {"q": null}, 1]});
+
     assert_eq!(value.to_string(), expected.to_string());
     assert_eq!(from_value::<Vec<Shape>>(value["k1"].clone()).unwrap(), shapes);
+
     let error = from_value::<u8>(json!("x")).unwrap_err().to_string();
     assert_eq!(error, serde_json::from_value::<u8>("x".into()).unwrap_err().to_string());
 }

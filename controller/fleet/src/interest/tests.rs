@@ -27,7 +27,8 @@ fn version_of(plural: &str) -> Resource {
 
 impl World {
     pub fn new() -> World {
-        let (view, interest) = (View::default(), Interest::default());
+        let view = View::default();
+        let interest = Interest::default();
         let objects = Arc::default();
         World { view, objects, interest, acknowledged: u64::MAX, revision: 0, now: Instant::now() }
     }
@@ -44,9 +45,10 @@ impl World {
 
     /// Runs a closure on the interest with the current context.
     fn ask<T>(&mut self, ask: impl FnOnce(&mut Interest, &UpdateContext<'_>) -> T) -> T {
-        let (acknowledged, whole) = (self.acknowledged, self.loader());
+        let acknowledged = self.acknowledged;
+        let loader = self.loader();
         let acknowledged = &move |wanted| acknowledged >= wanted;
-        ask(&mut self.interest, &UpdateContext { view: &self.view, full: &whole, now: self.now, acknowledged })
+        ask(&mut self.interest, &UpdateContext { view: &self.view, full: &loader, now: self.now, acknowledged })
     }
 
     /// Changes one object (null deletes it), and applies the change to the interest.
@@ -61,6 +63,7 @@ impl World {
                 object["metadata"]["uid"] = format!("{plural}/{name}").into();
             }
         }
+
         let json = (!object.is_null()).then(|| object.to_string());
         let change = self.view.apply(&version_of(plural), &key, json.as_deref().map(str::as_bytes)).unwrap();
         self.view.revision = self.revision;
@@ -69,13 +72,14 @@ impl World {
             Some(json) => Arc::make_mut(&mut self.objects).insert(place, json.into_bytes()),
             None => Arc::make_mut(&mut self.objects).remove(&place),
         };
+
         let revision = self.revision;
         let woken = self.ask(|interest, moment| interest.apply(moment, [&change], revision));
         self.interest.reached(revision);
         woken
     }
 
-    fn again(&mut self, acknowledged: u64) -> WakeSet {
+    fn recheck_drains(&mut self, acknowledged: u64) -> WakeSet {
         self.acknowledged = acknowledged;
         self.ask(|interest, moment| interest.recheck_drains(moment))
     }
@@ -86,14 +90,15 @@ impl World {
     }
 
     /// The objects that a node should have, by a full scan.
-    fn expect(&self, node: &str) -> BTreeMap<CacheKey, String> {
-        let mut all = BTreeMap::new();
+    fn expected_objects(&self, node: &str) -> BTreeMap<CacheKey, String> {
+        let mut expected = BTreeMap::new();
         let mut add = |resource: &'static str, key: &Key| {
             let Some(json) = self.objects.get(&(resource.to_owned(), key.clone())) else { return };
             let object: Value =
                 skiff_json::from_slice(&skiff_view::without_metadata_fields(json, &[]).unwrap()).unwrap();
-            all.insert(cache_key(resource, key), object.to_string());
+            expected.insert(cache_key(resource, key), object.to_string());
         };
+
         let view = &self.view;
         view.services.iter().for_each(|(key, _)| add("services", key));
         view.endpoint_slices.iter().for_each(|(key, _)| add("endpointslices", key));
@@ -103,13 +108,14 @@ impl World {
             let pod = &self.objects[&("pods".to_owned(), key.clone())];
             encode::reads(pod).into_iter().for_each(|(resource, name)| add(resource, &Key::new(&key.namespace, name)));
         }
+
         for (key, other) in view.nodes.iter().filter(|(key, _)| key.name != node) {
             let identity = view.identity_at(&version_of("nodes"), key).unwrap();
-            let Some(shown) = encode::peer_summary(identity, other) else { continue };
-            let shown: Value = skiff_json::from_slice(&shown.json).unwrap();
-            all.insert(cache_key("nodes", key), shown.to_string());
+            let Some(summary) = encode::peer_summary(identity, other) else { continue };
+            let summary: Value = skiff_json::from_slice(&summary.json).unwrap();
+            expected.insert(cache_key("nodes", key), summary.to_string());
         }
-        all
+        expected
     }
 }
 
@@ -123,11 +129,11 @@ pub(super) struct Agent {
 
 impl Agent {
     pub fn ask(&mut self, world: &World, node: &str) -> bool {
-        let Ok(told) = world.interest.since(node, self.mark, &world.loader()) else { return false };
-        if told.full {
+        let Ok(update) = world.interest.since(node, self.mark, &world.loader()) else { return false };
+        if update.full {
             self.knows.clear();
         }
-        for object in &told.objects {
+        for object in &update.objects {
             let known = ["pods", "services", "endpointslices", "nodes", "configmaps", "secrets", CLAIMS, VOLUMES];
             let resource = known.into_iter().chain([POLICIES, "peers", "isolation"]).find(|r| **r == *object.resource);
             let place = (resource.unwrap(), object.namespace.clone(), object.name.clone());
@@ -142,8 +148,9 @@ impl Agent {
                 }
             }
         }
-        self.received += told.objects.len();
-        self.mark = Some(told.mark);
+
+        self.received += update.objects.len();
+        self.mark = Some(update.mark);
         true
     }
 }
@@ -158,65 +165,68 @@ fn pod(node: &str, map: &str, secret: &str) -> Value {
 fn incremental_updates_match_full_scan() {
     for seed in 1..40_u64 {
         let mut random = skiff_test_support::Random::new(seed);
-        let mut draw = |end| random.below(end);
+        let mut random_below = |end| random.below(end);
         let mut world = World::new();
         let nodes = ["n1", "n2", "n3"];
         for node in nodes {
             world.change("nodes", "", node, json!({"spec": {"podCIDR": "10.0.0.0/24"}}));
         }
         let mut agents: Vec<Agent> = nodes.iter().map(|_| Agent::default()).collect();
+
         for step in 0..300 {
-            let n = |of: u64, draw: &mut dyn FnMut(u64) -> u64| draw(of).to_string();
-            let namespace = ["a", "b"][draw(2) as usize];
-            let gone = draw(4) == 0;
+            let n = |bound: u64, random_below: &mut dyn FnMut(u64) -> u64| random_below(bound).to_string();
+            let namespace = ["a", "b"][random_below(2) as usize];
+            let gone = random_below(4) == 0;
             let or_gone = |object: Value| if gone { Value::Null } else { object };
-            match draw(7) {
+            match random_below(7) {
                 0 | 1 => {
-                    let node = ["", "n1", "n2", "n3"][draw(4) as usize];
-                    let mut pod = pod(node, &format!("m{}", draw(3)), &format!("s{}", draw(3)));
-                    pod["metadata"]["uid"] = format!("u{}", draw(3)).into();
-                    world.change("pods", namespace, &format!("p{}", n(6, &mut draw)), or_gone(pod));
+                    let node = ["", "n1", "n2", "n3"][random_below(4) as usize];
+                    let mut pod = pod(node, &format!("m{}", random_below(3)), &format!("s{}", random_below(3)));
+                    pod["metadata"]["uid"] = format!("u{}", random_below(3)).into();
+                    world.change("pods", namespace, &format!("p{}", n(6, &mut random_below)), or_gone(pod));
                 }
                 2 => drop(world.change(
                     "configmaps",
                     namespace,
-                    &format!("m{}", n(3, &mut draw)),
+                    &format!("m{}", n(3, &mut random_below)),
                     or_gone(json!({"data": {"k": step.to_string()}})),
                 )),
                 3 => drop(world.change(
                     "secrets",
                     namespace,
-                    &format!("s{}", n(3, &mut draw)),
+                    &format!("s{}", n(3, &mut random_below)),
                     or_gone(json!({"data": {"k": "eA=="}})),
                 )),
                 4 => drop(world.change(
                     "services",
                     namespace,
-                    &format!("v{}", n(3, &mut draw)),
+                    &format!("v{}", n(3, &mut random_below)),
                     or_gone(json!({"spec": {"clusterIP": step.to_string()}})),
                 )),
                 5 => {
-                    let ready = draw(2) == 0;
-                    let slice = json!({"addressType": "IPv4", "ports": [], "endpoints": [{"addresses": ["10.0.0.1"], "conditions": {"ready": ready}, "targetRef": {"uid": format!("u{}", draw(3))}}]});
-                    world.change("endpointslices", namespace, &format!("e{}", n(3, &mut draw)), or_gone(slice));
+                    let ready = random_below(2) == 0;
+                    let slice = json!({"addressType": "IPv4", "ports": [], "endpoints": [{"addresses": ["10.0.0.1"], "conditions": {"ready": ready}, "targetRef": {"uid": format!("u{}", random_below(3))}}]});
+                    world.change("endpointslices", namespace, &format!("e{}", n(3, &mut random_below)), or_gone(slice));
                 }
                 _ => {
-                    let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{}", draw(2))}]);
+                    let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{}", random_below(2))}]);
                     let node = json!({"spec": {"podCIDR": "10.0.0.0/24"}, "status": {"conditions": [{"type": "Ready", "status": "True", "reason": step.to_string()}],
-                        "addresses": if draw(3) == 0 { json!([]) } else { addresses }}});
-                    world.change("nodes", "", &format!("n{}", 2 + draw(2)), node);
+                        "addresses": if random_below(3) == 0 { json!([]) } else { addresses }}});
+                    world.change("nodes", "", &format!("n{}", 2 + random_below(2)), node);
                 }
             }
-            if draw(60) == 0 {
+
+            if random_below(60) == 0 {
                 world.reset();
             }
-            let who = draw(3) as usize;
-            if draw(3) == 0 {
-                agents[who].ask(&world, nodes[who]);
-                assert_eq!(agents[who].knows, world.expect(nodes[who]), "seed {seed}, step {step}");
+
+            let index = random_below(3) as usize;
+            if random_below(3) == 0 {
+                agents[index].ask(&world, nodes[index]);
+                assert_eq!(agents[index].knows, world.expected_objects(nodes[index]), "seed {seed}, step {step}");
             }
-            if draw(50) == 0 {
-                agents[who] = Agent::default();
+            if random_below(50) == 0 {
+                agents[index] = Agent::default();
             }
         }
     }
@@ -230,6 +240,7 @@ fn change_wakes_only_affected_nodes() {
     }
     let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
     let everyone = WakeSet { everyone: true, ..WakeSet::default() };
+
     assert_eq!(world.change("pods", "a", "p", pod("n1", "m", "s")), nodes(&["n1"]));
     assert_eq!(world.change("pods", "a", "waits", pod("", "m", "s")), nodes(&[]));
     assert_eq!(world.change("configmaps", "a", "m", json!({})), nodes(&["n1"]));
@@ -237,15 +248,18 @@ fn change_wakes_only_affected_nodes() {
     assert_eq!(world.change("pods", "a", "q", pod("n2", "m", "none")), nodes(&["n2"]));
     assert_eq!(world.change("configmaps", "a", "m", json!({"data": {"a": "b"}})), nodes(&["n1", "n2"]));
     assert_eq!(world.change("services", "a", "v", json!({"spec": {}})), everyone);
+
     // A node's addresses go to all nodes, but its status only to itself.
     let mut node = json!({"spec": {"podCIDR": "10.0.0.0/24"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
     assert_eq!(world.change("nodes", "", "n1", node.clone()), WakeSet { everyone: true, ..nodes(&["n1"]) });
     node["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
     assert_eq!(world.change("nodes", "", "n1", node), nodes(&["n1"]));
+
     assert_eq!(world.change("pods", "a", "p", Value::Null), nodes(&["n1"]));
     assert_eq!(world.change("configmaps", "a", "m", Value::Null), nodes(&["n2"]));
     assert_eq!(world.change("pods", "a", "q", Value::Null), nodes(&["n2"]));
     assert!(world.interest.readers.is_empty() && world.interest.pods.is_empty());
+
     let mut agent = Agent::default();
     assert!(agent.ask(&world, "n1"));
     world.change("nodes", "", "n1", Value::Null);
@@ -262,6 +276,7 @@ fn volumes_go_only_to_affected_nodes() {
     let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     world.change("pods", "a", "p", json!({"spec": {"nodeName": "n1", "containers": [], "volumes": volumes}}));
+
     let mut spec = skiff_types::local_volumes::location_spec("v", "n2", "n2");
     spec["claimRef"] = json!({"namespace": "a", "name": "c", "uid": "c"});
     spec["persistentVolumeReclaimPolicy"] = "Delete".into();
@@ -269,14 +284,17 @@ fn volumes_go_only_to_affected_nodes() {
     assert_eq!(world.change(VOLUMES, "", "v", volume.clone()), nodes(&[]));
     let claim = json!({"metadata": {"uid": "c"}, "spec": {"volumeName": "v"}});
     assert_eq!(world.change(CLAIMS, "a", "c", claim), nodes(&["n1"]));
+
     let mut agent = Agent::default();
     agent.ask(&world, "n1");
     assert!(agent.knows[&(CLAIMS, "a".into(), "c".into())].contains("volumeHandle"));
+
     assert_eq!(world.change("pods", "a", "p", Value::Null), nodes(&["n1"]));
     world.change(CLAIMS, "a", "c", Value::Null);
+
     volume["metadata"] =
         json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [skiff_types::local_volumes::FINALIZER]});
-    assert_eq!(world.change(VOLUMES, "", "v", volume.clone()), nodes(&[]), "it is bound still");
+    assert_eq!(world.change(VOLUMES, "", "v", volume.clone()), nodes(&[]), "the volume is still bound");
     volume["status"]["phase"] = "Released".into();
     assert_eq!(world.change(VOLUMES, "", "v", volume), nodes(&["n2"]));
     assert_eq!(world.change(VOLUMES, "", "v", Value::Null), nodes(&["n2"]));
@@ -292,38 +310,45 @@ fn a_deletion_waits_in_every_session() {
         assert!(agent.ask(world, "n1"));
         agent.knows[&cache_key("pods", &Key::new("a", "p"))].contains("deletionTimestamp")
     };
+
     for restarted in [false, true] {
         let mut world = World::new();
         world.change("nodes", "", "n1", json!({"spec": {"podCIDR": "10.0.0.0/24"}}));
         world.change("pods", "a", "p", pod("n1", "m", "s"));
         world.change("endpointslices", "a", "e", serving("pods/p", true));
         world.acknowledged = world.revision;
-        let mut ending = pod("n1", "m", "s");
-        ending["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
+
+        let mut terminating = pod("n1", "m", "s");
+        terminating["metadata"] =
+            json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
         let mut old = Agent::default();
         assert!(!deleted(&world, &mut old));
-        world.change("pods", "a", "p", ending.clone());
+
+        world.change("pods", "a", "p", terminating.clone());
         if restarted {
             world.reset();
         }
         assert!(!deleted(&world, &mut old) && !deleted(&world, &mut Agent::default()));
+
         world.change("endpointslices", "a", "e", serving("pods/p", false));
         let withdrawn_at = world.revision;
         if restarted {
             world.reset();
         }
-        world.change("pods", "a", "p", ending.clone());
+        world.change("pods", "a", "p", terminating.clone());
         assert!(
             !deleted(&world, &mut old) && !deleted(&world, &mut Agent::default()),
-            "it is withdrawn, and not all know"
+            "the endpoint is withdrawn, but not acknowledged"
         );
-        assert_eq!(world.again(withdrawn_at - 1), WakeSet::default());
+
+        assert_eq!(world.recheck_drains(withdrawn_at - 1), WakeSet::default());
         assert!(world.interest.is_waiting());
-        world.again(withdrawn_at);
+        world.recheck_drains(withdrawn_at);
         assert!(deleted(&world, &mut old) && deleted(&world, &mut Agent::default()));
         assert!(!world.interest.is_waiting());
+
         world.change("endpointslices", "a", "e", serving("pods/p", true));
-        world.change("pods", "a", "p", ending);
+        world.change("pods", "a", "p", terminating);
         assert!(deleted(&world, &mut old), "the deletion is not taken back");
     }
 }
@@ -348,7 +373,7 @@ fn a_large_cluster_batches_new_nodes_but_not_changed_or_removed_ones() {
 
     assert!(!world.change("nodes", "", "new", node("192.0.2.2")).everyone);
     assert!(agent.ask(&world, "n0"));
-    assert_eq!(agent.knows, world.expect("n0"));
+    assert_eq!(agent.knows, world.expected_objects("n0"));
 
     assert!(world.change("nodes", "", "new", node("192.0.2.3")).everyone);
     assert!(world.change("nodes", "", "new", Value::Null).everyone);
@@ -370,6 +395,6 @@ fn a_large_cluster_does_not_wake_a_node_for_the_readiness_that_it_reported() {
 
         assert_eq!(world.change("pods", "a", "p", pod).nodes.contains("n0"), wakes, "{ready} {label}");
         assert!(agent.ask(&world, "n0"));
-        assert_eq!(agent.knows, world.expect("n0"));
+        assert_eq!(agent.knows, world.expected_objects("n0"));
     }
 }

@@ -35,31 +35,42 @@ fn last(minute: i64) -> Value {
     json!({"status": {"lastScheduleTime": format!("1970-01-01T00:{minute:02}:00Z")}})
 }
 
-fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
-    check(what, &World::of(objects), &CronJobs, "d/c", expect);
+fn assert_plan(what: &str, objects: Vec<Value>, expected: &[&str]) {
+    check(what, &World::of(objects), &CronJobs, "d/c", expected);
 }
 
 #[test]
 fn starts_job_on_schedule() {
-    is("not yet", vec![cron("20 * * * *", json!({}))], &["again +200s"]);
-    is("now, and again in a minute", vec![cron("* * * * *", last(15))], &["create jobs d/c-16", "again +20s"]);
-    is("it has started", vec![cron("* * * * *", last(16))], &["again +20s"]);
-    is("of those missed, the last", vec![cron("*/5 * * * *", last(0))], &["create jobs d/c-15", "again +200s"]);
+    assert_plan("not yet", vec![cron("20 * * * *", json!({}))], &["again +200s"]);
+    assert_plan("now, and again in a minute", vec![cron("* * * * *", last(15))], &["create jobs d/c-16", "again +20s"]);
+    assert_plan("it has started", vec![cron("* * * * *", last(16))], &["again +20s"]);
+    assert_plan(
+        "only the latest missed run starts",
+        vec![cron("*/5 * * * *", last(0))],
+        &["create jobs d/c-15", "again +200s"],
+    );
+
     let soon = json!({"spec": {"startingDeadlineSeconds": 60}});
     let missed =
         "warning CronJob d/c MissSchedule: Missed scheduled time to start a job: Thu, 01 Jan 1970 00:15:00 +0000";
-    is("that is too late", vec![cron("*/5 * * * *", soon)], &[missed, "again +200s"]);
-    is(
+    assert_plan("past the starting deadline", vec![cron("*/5 * * * *", soon)], &[missed, "again +200s"]);
+    assert_plan(
         "an hour after the last run, regardless of reconciles in between",
         vec![cron("@every 1h", last(10))],
         &["again +3200s"],
     );
-    is("a quarter after the last", vec![cron("@every 15m", last(1))], &["create jobs d/c-16", "again +860s"]);
-    is("suspended", vec![cron("* * * * *", json!({"spec": {"suspend": true}}))], &[]);
+    assert_plan(
+        "15 minutes after the last run",
+        vec![cron("@every 15m", last(1))],
+        &["create jobs d/c-16", "again +860s"],
+    );
+    assert_plan("suspended", vec![cron("* * * * *", json!({"spec": {"suspend": true}}))], &[]);
+
     let zone = json!({"spec": {"timeZone": "Asia/Tokyo"}});
-    is("by another clock", vec![cron("16 9 * * *", zone)], &["create jobs d/c-16", "again +86360s"]);
+    assert_plan("another time zone", vec![cron("16 9 * * *", zone)], &["create jobs d/c-16", "again +86360s"]);
+
     let unknown = json!({"spec": {"timeZone": "Mars/Base"}});
-    is(
+    assert_plan(
         "unknown time zone",
         vec![cron("* * * * *", unknown)],
         &["warning CronJob d/c UnknownTimeZone: invalid timeZone: Mars/Base"],
@@ -74,26 +85,29 @@ fn applies_concurrency_policy() {
         merge(&mut cron, json!({"spec": {"concurrencyPolicy": policy}, "status": {"active": active}}));
         vec![cron, job(15, "")]
     };
-    is("beside it", policy("Allow"), &["create jobs d/c-16", "again +20s"]);
-    is("after it", policy("Forbid"), &["again +20s"]);
+
+    assert_plan("Allow runs concurrently", policy("Allow"), &["create jobs d/c-16", "again +20s"]);
+    assert_plan("Forbid waits", policy("Forbid"), &["again +20s"]);
+
     let replaced = [
         "delete jobs d/c-15 Background",
         "event CronJob d/c SuccessfulDelete: Deleted job c-15",
         "create jobs d/c-16",
         "again +20s",
     ];
-    is("in its place", policy("Replace"), &replaced);
+    assert_plan("Replace deletes the active Job", policy("Replace"), &replaced);
 }
 
 /// The creation is retried every few seconds.
 #[test]
 fn reports_rejected_job_once() {
     let mut world = World::of([cron("* * * * *", last(15))]);
-    let refused = |world: &World| CronJobs.on_rejected(&world.context(), &Key::new("d", "c"), "no room");
-    let [Action::UniqueEvent(told)] = &refused(&world)[..] else { panic!() };
-    assert_eq!((told.reason, &*told.message, told.warning), ("FailedCreate", "Error creating job: no room", true));
-    world.put(object("v1", "Event", &told.unique_name(), json!({})));
-    assert_eq!(refused(&world), []);
+    let reject = |world: &World| CronJobs.on_rejected(&world.context(), &Key::new("d", "c"), "no room");
+    let [Action::UniqueEvent(event)] = &reject(&world)[..] else { panic!() };
+    assert_eq!((event.reason, &*event.message, event.warning), ("FailedCreate", "Error creating job: no room", true));
+
+    world.put(object("v1", "Event", &event.unique_name(), json!({})));
+    assert_eq!(reject(&world), []);
 }
 
 #[test]
@@ -103,16 +117,18 @@ fn updates_status_and_prunes_old_jobs() {
         &mut quiet,
         json!({"spec": {"suspend": true, "successfulJobsHistoryLimit": 1}, "status": {"lastSuccessfulTime": "1970-01-01T00:04:00Z"}}),
     );
+
     let jobs = || vec![job(2, "Complete"), job(3, "Failed"), job(4, "Complete")];
     let gone = ["delete jobs d/c-2 Background", "event CronJob d/c SuccessfulDelete: Deleted job c-2"];
-    is("the newest is retained", [vec![quiet.clone()], jobs()].concat(), &gone);
+    assert_plan("the newest is retained", [vec![quiet.clone()], jobs()].concat(), &gone);
+
     let mut running = quiet.clone();
     running["status"] = json!({"active": [{"name": "c-4", "uid": "c-4"}], "lastScheduleTime": "1970-01-01T00:04:00Z"});
     let seen = [
         "update cronjobs d/c/status status.active- status.lastSuccessfulTime=1970-01-01T00:04:00Z",
         "event CronJob d/c SawCompletedJob: Saw completed job: c-4, condition: Complete",
     ];
-    is("it has ended", vec![running, job(4, "Complete")], &seen);
+    assert_plan("the active Job completed", vec![running, job(4, "Complete")], &seen);
 }
 
 #[test]

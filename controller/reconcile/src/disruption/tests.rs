@@ -25,16 +25,17 @@ fn pod(n: usize, ready: bool) -> Value {
 fn status(world: &World) -> String {
     let plan = world.plan(&Disruption, "d/b");
     let [Action::Update { object, .. }] = plan.actions.as_slice() else { panic!("{plan:?}") };
-    let word = |field: &str| object["status"][field].to_string();
-    ["disruptionsAllowed", "desiredHealthy", "currentHealthy", "expectedPods"].map(word).join(" ")
+    let count = |field: &str| object["status"][field].to_string();
+    ["disruptionsAllowed", "desiredHealthy", "currentHealthy", "expectedPods"].map(count).join(" ")
 }
 
 #[test]
 fn computes_allowed_disruptions() {
-    let check = |spec: Value, ready: usize, all: usize, expect: &str| {
+    let check = |spec: Value, ready: usize, all: usize, expected: &str| {
         let pods = (0..all).map(|n| pod(n, n < ready));
-        assert_eq!(status(&World::of(pods.chain([budget(spec.clone())]))), expect, "{spec}: {ready} of {all}");
+        assert_eq!(status(&World::of(pods.chain([budget(spec.clone())]))), expected, "{spec}: {ready} of {all}");
     };
+
     let selector = json!({"matchLabels": {"a": "b"}});
     check(json!({"minAvailable": 1, "selector": selector}), 2, 2, "1 1 2 2");
     check(json!({"minAvailable": 1, "selector": selector}), 1, 2, "0 1 1 2");
@@ -43,9 +44,11 @@ fn computes_allowed_disruptions() {
     check(json!({"minAvailable": "50%", "selector": selector}), 3, 3, "1 2 3 3");
     check(json!({"minAvailable": 5, "selector": selector}), 3, 3, "0 5 3 3");
     check(json!({"minAvailable": 0, "selector": selector}), 0, 0, "0 0 0 0");
+
     // A missing selector matches no pods, and an empty one matches all.
     check(json!({"minAvailable": 1}), 2, 2, "0 1 0 0");
     check(json!({"minAvailable": 1, "selector": {}}), 2, 2, "1 1 2 2");
+
     let has = |operator: &str| json!({"matchExpressions": [{"key": "a", "operator": operator}]});
     check(json!({"minAvailable": 1, "selector": has("Exists")}), 2, 2, "1 1 2 2");
     check(json!({"minAvailable": 1, "selector": has("DoesNotExist")}), 2, 2, "0 1 0 0");
@@ -67,8 +70,10 @@ fn percentage_uses_owner_scale() {
         object("apps/v1", "ReplicaSet", name, json!({"metadata": {"ownerReferences": owner}, "spec": spec}))
     };
     let half = || budget(json!({"minAvailable": "50%", "selector": {"matchLabels": {"a": "b"}}}));
+
     let world = World::of([half(), owned(0, "s"), owned(1, "s"), set("s", 6, json!([]))]);
     assert_eq!(status(&world), "0 3 2 6", "a set that wants six");
+
     let deployment = object(
         "apps/v1",
         "Deployment",
@@ -76,14 +81,14 @@ fn percentage_uses_owner_scale() {
         json!({"spec": {"replicas": 4,
         "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}}}),
     );
-    let of = || owned_by("apps/v1", "Deployment", "w");
+    let owner = || owned_by("apps/v1", "Deployment", "w");
     let world = World::of([
         half(),
         owned(0, "s"),
         owned(1, "t"),
         pod(2, true),
-        set("s", 4, of()),
-        set("t", 3, of()),
+        set("s", 4, owner()),
+        set("t", 3, owner()),
         deployment,
     ]);
     assert_eq!(status(&world), "0 3 3 5", "two sets of one Deployment are its size, and one pod is alone");
@@ -91,15 +96,16 @@ fn percentage_uses_owner_scale() {
 
 #[test]
 fn granted_eviction_counts_until_observed_or_timed_out() {
-    let with = |since: &str| {
+    let evicted_at = |since: &str| {
         let mut budget = budget(json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}}));
         budget["status"] = json!({"disruptedPods": {"p0": since}, "disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
         World::of([budget, pod(0, true), pod(1, true)])
     };
-    assert_eq!(status(&with("1970-01-01T00:16:00Z")), "0 1 1 2");
-    let again = with("1970-01-01T00:16:00Z").plan(&Disruption, "d/b").again_at;
+
+    assert_eq!(status(&evicted_at("1970-01-01T00:16:00Z")), "0 1 1 2");
+    let again = evicted_at("1970-01-01T00:16:00Z").plan(&Disruption, "d/b").again_at;
     assert_eq!(again.map(|t| t.as_second()), Some(1080));
-    assert_eq!(status(&with("1970-01-01T00:14:40Z")), "1 1 2 2");
+    assert_eq!(status(&evicted_at("1970-01-01T00:14:40Z")), "1 1 2 2");
 }
 
 /// Two pods of a custom resource that wants three.
@@ -112,26 +118,27 @@ fn any_kind_with_a_scale_counts() {
     };
     let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}});
     let mut world = World::of([budget(spec), owned(0), owned(1)]);
+
     let all: Vec<_> = queries(&world.view).collect();
     let of = Reference { api_version: "example.com/v1".into(), kind: "Crew".into(), name: "deck".into() };
-    assert!(
-        all.iter().all(|question| question.target == QueryTarget::Scale { of: of.clone() }) && all.len() == 2,
-        "{all:?}"
-    );
+    assert!(all.iter().all(|query| query.target == QueryTarget::Scale { of: of.clone() }) && all.len() == 2, "{all:?}");
+
     check("it is not known yet", &world, &Disruption, "d/b", &["again +0.5s"]);
-    let mut told = |answer: Result<QueryResponse, String>| {
-        let outcome = QueryResult { at: crate::testing::now(), response: answer };
+
+    let mut plan_with = |response: Result<QueryResponse, String>| {
+        let outcome = QueryResult { at: crate::testing::now(), response };
         world.usage = ClusterUsage::default().with_query_results([(all[0].clone(), outcome)].into_iter().collect());
         world.plan(&Disruption, "d/b").actions
     };
     let resource = Resource::new("example.com", "v1", "crews");
     let scale = QueryResponse::Scale { replicas: 3, selector: String::new(), resource };
-    let said = |actions: Vec<Action>| {
+    let summarize = |actions: Vec<Action>| {
         let [Action::Update { object, .. }] = actions.as_slice() else { panic!("{actions:?}") };
         let condition = &object["status"]["conditions"][0];
         format!("{} {} {}", object["status"]["disruptionsAllowed"], condition["reason"], condition["message"])
     };
-    assert_eq!(said(told(Ok(scale))), r#"0 "InsufficientPods" """#, "one is away already");
+
+    assert_eq!(summarize(plan_with(Ok(scale))), r#"0 "InsufficientPods" """#, "one replica is already missing");
     let why = r#"0 "SyncFailed" "failed to get the scale of Crew \"deck\": there is none""#;
-    assert_eq!(said(told(Err("there is none".into()))), why);
+    assert_eq!(summarize(plan_with(Err("there is none".into()))), why);
 }

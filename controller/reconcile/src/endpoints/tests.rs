@@ -36,19 +36,19 @@ fn nodes() -> Vec<Value> {
 
 /// Each endpoint: the end of its address, and `r`eady, `s`erving, `t`erminating.
 fn endpoints(list: &Value) -> String {
-    let one = |e: &Value| {
+    let describe = |e: &Value| {
         let address = e["addresses"][0].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
         let word =
             |field: &str, letter: &str| if e["conditions"][field] == true { letter.to_owned() } else { String::new() };
         format!("{address}:{}{}{}", word("ready", "r"), word("serving", "s"), word("terminating", "t"))
     };
-    list.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(" ")
+    list.as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(" ")
 }
 
 fn ports(list: &Value) -> String {
-    let one =
+    let describe =
         |p: &Value| format!("{}={}/{}", p["name"].as_str().unwrap_or("?"), p["port"], p["protocol"].as_str().unwrap());
-    list.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(",")
+    list.as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(",")
 }
 
 /// The slices that are written, each with its ports and endpoints.
@@ -69,8 +69,8 @@ fn slices_of(world: &World) -> Vec<String> {
     lines
 }
 
-fn check(what: &str, world: World, expect: &[&str]) {
-    assert_eq!(slices_of(&world), expect, "{what}");
+fn check(what: &str, world: World, expected: &[&str]) {
+    assert_eq!(slices_of(&world), expected, "{what}");
 }
 
 fn cluster(objects: Vec<Value>) -> World {
@@ -85,18 +85,18 @@ fn a_service_falls_back_to_its_oldest_unready_pods_while_none_serves() {
     };
     let old = |number, ready| pod(number, "n", ready, created(number, "old"));
     let new = |ready| pod(3, "m", ready, created(3, "new"));
-    let with = |pods: Vec<Value>| {
+    let world_with = |pods: Vec<Value>| {
         let service = service(json!({"metadata": {"annotations": {"skiff.dev/fall-back-to-unready": "true"}}}));
         cluster([vec![service], pods].concat())
     };
 
     for (what, world, expected) in [
-        ("all are unready", with(vec![old(1, false), old(2, false)]), "1:rs 2:rs"),
-        ("one is ready", with(vec![old(1, false), old(2, true)]), "1: 2:rs"),
-        ("an update starts", with(vec![old(1, true), new(false)]), "1:rs 3:"),
-        ("a rollback starts", with(vec![old(1, false), new(false)]), "1:rs 3:"),
-        ("the rollback is ready", with(vec![old(1, false), new(true)]), "1: 3:rs"),
-        ("the node is lost", with(vec![old(1, false), new(false)]).with_lost_nodes(&["n"]), "1: 3:rs"),
+        ("all are unready", world_with(vec![old(1, false), old(2, false)]), "1:rs 2:rs"),
+        ("one is ready", world_with(vec![old(1, false), old(2, true)]), "1: 2:rs"),
+        ("an update starts", world_with(vec![old(1, true), new(false)]), "1:rs 3:"),
+        ("a rollback starts", world_with(vec![old(1, false), new(false)]), "1:rs 3:"),
+        ("the rollback is ready", world_with(vec![old(1, false), new(true)]), "1: 3:rs"),
+        ("the node is lost", world_with(vec![old(1, false), new(false)]).with_lost_nodes(&["n"]), "1: 3:rs"),
     ] {
         check(what, world, &[&format!("create [http=8080/TCP] {expected}")]);
     }
@@ -105,28 +105,40 @@ fn a_service_falls_back_to_its_oldest_unready_pods_while_none_serves() {
 #[test]
 fn selects_endpoints() {
     let none = || json!({});
-    let with = |pods: Vec<Value>| cluster([vec![service(none())], pods].concat());
-    check("nobody", with(vec![]), &["create []"]);
-    check("one that is ready", with(vec![pod(1, "n", true, none())]), &["create [http=8080/TCP] 1:rs"]);
-    check("one that is not", with(vec![pod(1, "n", false, none())]), &["create [http=8080/TCP] 1:"]);
+    let world_with = |pods: Vec<Value>| cluster([vec![service(none())], pods].concat());
+
+    check("no pods", world_with(vec![]), &["create []"]);
+    check("a ready pod", world_with(vec![pod(1, "n", true, none())]), &["create [http=8080/TCP] 1:rs"]);
+    check("an unready pod", world_with(vec![pod(1, "n", false, none())]), &["create [http=8080/TCP] 1:"]);
     let deleting = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}});
-    check("one that ends still serves", with(vec![pod(1, "n", true, deleting)]), &["create [http=8080/TCP] 1:st"]);
-    check("one that ended", with(vec![pod(1, "n", true, json!({"status": {"phase": "Failed"}}))]), &["create []"]);
-    check("one without an address", with(vec![pod(1, "n", true, json!({"status": {"podIP": ""}}))]), &["create []"]);
     check(
-        "of another label",
-        with(vec![pod(1, "n", true, json!({"metadata": {"labels": {"app": "db"}}}))]),
+        "a terminating pod still serves",
+        world_with(vec![pod(1, "n", true, deleting)]),
+        &["create [http=8080/TCP] 1:st"],
+    );
+    check("a failed pod", world_with(vec![pod(1, "n", true, json!({"status": {"phase": "Failed"}}))]), &["create []"]);
+    check(
+        "a pod without an address",
+        world_with(vec![pod(1, "n", true, json!({"status": {"podIP": ""}}))]),
         &["create []"],
     );
+    check(
+        "of another label",
+        world_with(vec![pod(1, "n", true, json!({"metadata": {"labels": {"app": "db"}}}))]),
+        &["create []"],
+    );
+
     let mut elsewhere = pod(1, "n", true, none());
     elsewhere["metadata"]["namespace"] = "e".into();
-    check("of another namespace", with(vec![elsewhere]), &["create []"]);
+    check("of another namespace", world_with(vec![elsewhere]), &["create []"]);
+
     let all = service(json!({"spec": {"publishNotReadyAddresses": true}}));
     check(
         "publishes not-ready addresses",
         cluster(vec![all, pod(1, "n", false, none())]),
         &["create [http=8080/TCP] 1:r"],
     );
+
     let unready = service(json!({"metadata": {"annotations": {"skiff.dev/publish-unready": "true"}}}));
     check(
         "the annotation publishes unready pods, but not those of a lost node",
@@ -147,11 +159,13 @@ fn selects_endpoints() {
 
 #[test]
 fn lost_node_endpoints_are_removed_unless_all_are_lost() {
-    let with =
+    let world_with =
         |pods: Vec<Value>, silent: &[&str]| cluster([vec![service(json!({}))], pods].concat()).with_lost_nodes(silent);
     let two = || vec![pod(1, "n", true, json!({})), pod(2, "m", true, json!({}))];
-    check("one of two", with(two(), &["n"]), &["create [http=8080/TCP] 1: 2:rs"]);
-    check("both", with(two(), &["n", "m"]), &["create [http=8080/TCP] 1:rs 2:rs"]);
+
+    check("one of two", world_with(two(), &["n"]), &["create [http=8080/TCP] 1: 2:rs"]);
+    check("both", world_with(two(), &["n", "m"]), &["create [http=8080/TCP] 1:rs 2:rs"]);
+
     let lost = |number, node| {
         let mut pod = pod(number, node, false, json!({}));
         pod["status"]["conditions"][0]["reason"] = crate::nodes::NODE_LOST.into();
@@ -159,35 +173,41 @@ fn lost_node_endpoints_are_removed_unless_all_are_lost() {
     };
     check(
         "a pod marked unready by missing heartbeats also stays",
-        with(vec![lost(1, "n")], &["n"]),
+        world_with(vec![lost(1, "n")], &["n"]),
         &["create [http=8080/TCP] 1:rs"],
     );
     check(
         "but not a pod that was already unready",
-        with(vec![pod(1, "n", false, json!({}))], &["n"]),
+        world_with(vec![pod(1, "n", false, json!({}))], &["n"]),
         &["create [http=8080/TCP] 1:"],
     );
-    check("heartbeats resume before the pod's report", with(vec![lost(1, "n")], &[]), &["create [http=8080/TCP] 1:rs"]);
-    let disconnected = with(two(), &["n"]).at_stage(crate::Stage::Disconnected);
+    check(
+        "heartbeats resume before the pod's report",
+        world_with(vec![lost(1, "n")], &[]),
+        &["create [http=8080/TCP] 1:rs"],
+    );
+
+    let disconnected = world_with(two(), &["n"]).at_stage(crate::Stage::Disconnected);
     check("other nodes reach it", disconnected, &["create [http=8080/TCP] 1:rs 2:rs"]);
 }
 
 #[test]
-fn ports_by_number_and_by_name() {
+fn target_ports_resolve_by_number_and_by_name() {
     let container =
         |port: i32| json!({"spec": {"containers": [{"name": "c", "ports": [{"name": "web", "containerPort": port}]}]}});
     let by_name =
         |target: Value| service(json!({"spec": {"ports": [{"name": "http", "port": 80, "targetPort": target}]}}));
-    let with = |target: Value, pods: Vec<Value>| cluster([vec![by_name(target)], pods].concat());
+    let world_with = |target: Value, pods: Vec<Value>| cluster([vec![by_name(target)], pods].concat());
     let two = || vec![pod(1, "n", true, container(8080)), pod(2, "n", true, container(9090))];
+
     check(
         "by name, each its own",
-        with(json!("web"), two()),
+        world_with(json!("web"), two()),
         &["create [http=8080/TCP] 1:rs", "create [http=9090/TCP] 2:rs"],
     );
-    check("a name that no pod has", with(json!("admin"), two()), &["create [] 1:rs 2:rs"]);
-    check("by number", with(json!(70), two()), &["create [http=70/TCP] 1:rs 2:rs"]);
-    check("no target: the port itself", with(Value::Null, two()), &["create [http=80/TCP] 1:rs 2:rs"]);
+    check("a name that no pod has", world_with(json!("admin"), two()), &["create [] 1:rs 2:rs"]);
+    check("by number", world_with(json!(70), two()), &["create [http=70/TCP] 1:rs 2:rs"]);
+    check("no target: the port itself", world_with(Value::Null, two()), &["create [http=80/TCP] 1:rs 2:rs"]);
 }
 
 #[test]
@@ -209,27 +229,35 @@ fn updates_slices_in_place() {
             "metadata": {"labels": {SERVICE_LABEL: "web", MANAGED_BY: managed_by}}}),
         )
     };
-    let with = |slices: Vec<Value>, pods: &[u8]| {
+
+    let world_with = |slices: Vec<Value>, pods: &[u8]| {
         let pods = pods.iter().map(|n| pod(*n, "n", true, json!({}))).collect();
         cluster([vec![service(json!({}))], slices, pods].concat())
     };
-    check("as it is", with(vec![slice("s", 8080, &[1], MANAGER)], &[1]), &[]);
-    check("one more", with(vec![slice("s", 8080, &[1], MANAGER)], &[1, 2]), &["update [http=8080/TCP] 1:rs 2:rs"]);
-    check("other ports", with(vec![slice("s", 70, &[1], MANAGER)], &[1]), &["update [http=8080/TCP] 1:rs"]);
+
+    check("up to date", world_with(vec![slice("s", 8080, &[1], MANAGER)], &[1]), &[]);
+    check(
+        "one more",
+        world_with(vec![slice("s", 8080, &[1], MANAGER)], &[1, 2]),
+        &["update [http=8080/TCP] 1:rs 2:rs"],
+    );
+    check("other ports", world_with(vec![slice("s", 70, &[1], MANAGER)], &[1]), &["update [http=8080/TCP] 1:rs"]);
     check(
         "one too many",
-        with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], MANAGER)], &[1]),
+        world_with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], MANAGER)], &[1]),
         &["delete t"],
     );
     check(
         "another manager's slice stays",
-        with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")], &[1]),
+        world_with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")], &[1]),
         &[],
     );
+
     let gone = cluster(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")]);
     check("the Service is gone", gone, &["delete s"]);
+
     let many: Vec<u8> = (1..=150).collect();
-    let world = with(vec![], &many);
+    let world = world_with(vec![], &many);
     let sizes: Vec<_> = slices_of(&world).iter().map(|line| line.matches(":rs").count()).collect();
     assert_eq!(sizes, [100, 50], "a hundred to a slice");
 }
@@ -239,13 +267,14 @@ fn legacy_endpoints_omit_terminating_pods() {
     let legacy_of = |world: World| -> Vec<String> {
         let plan = world.plan(&ServiceEndpoints, "d/web");
         let addresses = |list: &Value| -> String {
-            let one = |a: &Value| a["ip"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
-            list.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(",")
+            let describe = |a: &Value| a["ip"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
+            list.as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(",")
         };
         let line = |word: &str, object: &Value| {
             let subsets = object["subsets"].as_array().cloned().unwrap_or_default();
-            let one = |s: &Value| format!("{} not {}", addresses(&s["addresses"]), addresses(&s["notReadyAddresses"]));
-            format!("{word} {}", subsets.iter().map(one).collect::<Vec<_>>().join("; "))
+            let describe =
+                |s: &Value| format!("{} not {}", addresses(&s["addresses"]), addresses(&s["notReadyAddresses"]));
+            format!("{word} {}", subsets.iter().map(describe).collect::<Vec<_>>().join("; "))
         };
         plan.actions
             .iter()
@@ -257,15 +286,17 @@ fn legacy_endpoints_omit_terminating_pods() {
             })
             .collect()
     };
+
     let deleting = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}});
     let pods =
         || vec![pod(1, "n", true, json!({})), pod(2, "n", false, json!({})), pod(3, "n", true, deleting.clone())];
-    let with = |more: Vec<Value>| cluster([vec![service(json!({}))], pods(), more].concat());
+    let world_with = |more: Vec<Value>| cluster([vec![service(json!({}))], pods(), more].concat());
     let ours = json!({"metadata": {"labels": {LEGACY_MANAGED_BY: "endpoint-controller"}}});
     let old = |rest: Value| object("v1", "Endpoints", "web", rest);
-    assert_eq!(legacy_of(with(vec![])), ["create 1 not 2"]);
-    assert_eq!(legacy_of(with(vec![old(ours.clone())])), ["update 1 not 2"]);
-    assert_eq!(legacy_of(with(vec![old(json!({}))])), [""; 0], "managed manually");
+
+    assert_eq!(legacy_of(world_with(vec![])), ["create 1 not 2"]);
+    assert_eq!(legacy_of(world_with(vec![old(ours.clone())])), ["update 1 not 2"]);
+    assert_eq!(legacy_of(world_with(vec![old(json!({}))])), [""; 0], "managed manually");
     assert_eq!(legacy_of(cluster(vec![old(ours)])), ["delete"]);
     assert_eq!(legacy_of(cluster(vec![old(json!({}))])), [""; 0]);
 }
@@ -273,19 +304,24 @@ fn legacy_endpoints_omit_terminating_pods() {
 #[test]
 fn relevant_changes_enqueue_the_service() {
     let mut world = cluster(vec![service(json!({})), pod(1, "n", true, json!({}))]);
-    let mut told = |object: Value| {
+    let mut enqueued_by = |object: Value| {
         let change = world.put(object);
         world.affected_keys(&ServiceEndpoints, &change)
     };
-    assert_eq!(told(service(json!({}))), "d/web");
-    assert_eq!(told(pod(1, "n", false, json!({}))), "d/web");
-    assert_eq!(told(pod(1, "n", false, json!({"metadata": {"labels": {"app": "db"}}}))), "d/web", "it was its pod");
-    assert_eq!(told(pod(1, "n", true, json!({"metadata": {"labels": {"app": "db"}}}))), "");
-    assert_eq!(told(pod(1, "n", true, json!({}))), "d/web");
-    assert_eq!(told(object("v1", "Node", "n", json!({}))), "d/web", "its pods are there");
-    assert_eq!(told(object("v1", "Node", "m", json!({}))), "");
-    assert_eq!(told(object("v1", "Endpoints", "web", json!({}))), "d/web");
-    assert_eq!(told(object("v1", "Secret", "web", json!({}))), "(it does not read that)");
+
+    assert_eq!(enqueued_by(service(json!({}))), "d/web");
+    assert_eq!(enqueued_by(pod(1, "n", false, json!({}))), "d/web");
+    assert_eq!(
+        enqueued_by(pod(1, "n", false, json!({"metadata": {"labels": {"app": "db"}}}))),
+        "d/web",
+        "it was its pod"
+    );
+    assert_eq!(enqueued_by(pod(1, "n", true, json!({"metadata": {"labels": {"app": "db"}}}))), "");
+    assert_eq!(enqueued_by(pod(1, "n", true, json!({}))), "d/web");
+    assert_eq!(enqueued_by(object("v1", "Node", "n", json!({}))), "d/web", "its pods are there");
+    assert_eq!(enqueued_by(object("v1", "Node", "m", json!({}))), "");
+    assert_eq!(enqueued_by(object("v1", "Endpoints", "web", json!({}))), "d/web");
+    assert_eq!(enqueued_by(object("v1", "Secret", "web", json!({}))), "(it does not read that)");
 }
 
 #[test]
@@ -306,15 +342,17 @@ fn a_service_without_ports_gets_no_empty_lists_which_the_store_would_drop() {
 
 #[test]
 fn service_over_a_limit_gets_an_event() {
-    let check = |ports: u16, ips: usize, endpoints: usize, expect: bool| {
+    let check = |ports: u16, ips: usize, endpoints: usize, expected: bool| {
         let ports: Vec<_> = (1..=ports).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
         let slice = json!({"metadata": {"labels": {SERVICE_LABEL: "web"}}, "addressType": "IPv4", "ports": ports,
             "endpoints": vec![json!({"addresses": ["10.42.0.2"]}); endpoints]});
         let spec = json!({"selector": null, "ports": ports, "externalIPs": vec!["192.0.2.1"; ips]});
         let world =
             World::of([service(json!({"spec": spec})), object("discovery.k8s.io/v1", "EndpointSlice", "s", slice)]);
-        assert_eq!(world.lines(&world.plan(&ServiceEndpoints, "d/web")).concat().contains("TooLarge"), expect);
+
+        assert_eq!(world.lines(&world.plan(&ServiceEndpoints, "d/web")).concat().contains("TooLarge"), expected);
     };
+
     check(200, 81, 500, false);
     check(200, 82, 1, true);
     check(200, 0, 501, true);

@@ -16,8 +16,8 @@ fn store(world: &mut World, plural: &str, object: &Value) {
 }
 
 pub fn put(world: &mut World, plural: &str, key: &str, second: u8, spec: Value) {
-    let ((namespace, name), made) = (key.split_once('/').unwrap(), format!("1970-01-01T00:00:{second:02}Z"));
-    let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": made,
+    let ((namespace, name), created_at) = (key.split_once('/').unwrap(), format!("1970-01-01T00:00:{second:02}Z"));
+    let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": created_at,
         "annotations": {acme::ANNOTATION: "true"}});
     store(world, plural, &json!({"apiVersion": format!("{GROUP}/v1beta1"), "metadata": metadata, "spec": spec}));
 }
@@ -76,41 +76,46 @@ pub fn statuses(world: &mut World) -> Value {
 /// The reasons of unhealthy conditions.
 pub fn faults(status: &Value) -> String {
     let all = status["conditions"].as_array().unwrap().iter();
-    let odd = all.filter(|one| one["reason"] != one["type"] && one["type"] != "Conflicted");
-    odd.map(|one| str_at(one, &["reason"])).collect::<Vec<_>>().join(" ")
+    let invalid = all.filter(|condition| condition["reason"] != condition["type"] && condition["type"] != "Conflicted");
+    invalid.map(|condition| str_at(condition, &["reason"])).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_listener_is_programmed_when_a_node_serves_it() {
-    let check = |more: Value, expect: &str| {
+    let check = |more: Value, expected: &str| {
         let mut world = world();
         gateway(&mut world, "d/g", 0, &[listener(more.clone())]);
         let status = statuses(&mut world)["g"].take();
-        assert_eq!(faults(&status["listeners"][0]), expect, "{more}");
-        let is_served = matches!(expect, "" | "InvalidRouteKinds");
+
+        assert_eq!(faults(&status["listeners"][0]), expected, "{more}");
+        let is_served = matches!(expected, "" | "InvalidRouteKinds");
         let found = (list_at(&status, &["addresses"]).len(), faults(&status).is_empty());
-        assert_eq!(found, (is_served.into(), expect.is_empty()), "{more}");
-        let told = format!("{:?}", parts(&world.view));
-        assert!(!told.contains("e/tls") && !told.contains("password"), "{told}");
-        assert!(!expect.starts_with("Port") || !told.contains("port"), "{told}");
+        assert_eq!(found, (is_served.into(), expected.is_empty()), "{more}");
+        let published = format!("{:?}", parts(&world.view));
+        assert!(!published.contains("e/tls") && !published.contains("password"), "{published}");
+        assert!(!expected.starts_with("Port") || !published.contains("port"), "{published}");
     };
+
     check(json!({}), "");
     check(json!({"port": 81}), "Pending");
     for port in [22, 53, 2380, 5432, 10250, 30000] {
         check(json!({"port": port}), "PortUnavailable Invalid");
     }
+
     check(json!({"port": 65558}), "UnsupportedValue Invalid");
     check(json!({"protocol": "SCTP"}), "UnsupportedProtocol Invalid");
     check(json!({"protocol": "UDP"}), "");
-    for (port, expect) in
+    for (port, expected) in
         [(443, "Pending"), (22, "Pending"), (53, "PortUnavailable Invalid"), (4789, "PortUnavailable Invalid")]
     {
-        check(json!({"protocol": "UDP", "port": port}), expect);
+        check(json!({"protocol": "UDP", "port": port}), expected);
     }
+
     check(json!({"protocol": "TLS", "tls": {"certificateRefs": [{"name": "tls"}]}}), "");
     check(json!({"protocol": "TLS", "tls": {"certificateRefs": [{"name": "gone"}]}}), "Invalid InvalidCertificateRef");
     check(json!({"protocol": "TLS", "tls": {"mode": "Terminate"}}), "UnsupportedValue Invalid");
     check(json!({"allowedRoutes": {"kinds": [{"kind": "TCPRoute"}]}}), "InvalidRouteKinds");
+
     check(https(json!({"name": "tls"})), "");
     for name in ["gone", "password", "unfit"] {
         check(https(json!({"name": name})), "Invalid InvalidCertificateRef");
@@ -122,16 +127,19 @@ fn a_listener_is_programmed_when_a_node_serves_it() {
 
 #[test]
 fn rejects_unsupported_gateway_settings() {
-    let check = |field: &str, value: Value, expect: &str, addresses: usize| {
+    let check = |field: &str, value: Value, expected: &str, addresses: usize| {
         let mut world = world();
         let spec = json!({"gatewayClassName": "c", "listeners": [listener(json!({}))], field: value});
         put(&mut world, "gateways", "d/g", 0, spec);
         put(&mut world, "gateways", "d/anothers", 0, json!({"gatewayClassName": "other"}));
         let all = statuses(&mut world);
+
         let found = (&*faults(&all["g"]), list_at(&all["g"], &["addresses"]).len(), all.get("anothers"));
-        assert_eq!(found, (expect, addresses, None), "{value}");
+        assert_eq!(found, (expected, addresses, None), "{value}");
     };
-    let (own, other) = (json!({"value": "192.0.2.1"}), json!({"value": "192.0.2.99"}));
+
+    let own = json!({"value": "192.0.2.1"});
+    let other = json!({"value": "192.0.2.99"});
     check("addresses", json!([own]), "", 1);
     check("addresses", json!([{"type": "IPAddress"}]), "", 1);
     check("addresses", json!([other]), "AddressNotUsable", 0);
@@ -144,18 +152,20 @@ fn rejects_unsupported_gateway_settings() {
 
 #[test]
 fn the_older_gateway_keeps_its_hosts_and_its_port() {
-    let check = |key: &str, more: Value, expect: &str| {
+    let check = |key: &str, more: Value, expected: &str| {
         let mut world = world();
         gateway(&mut world, "e/old", 1, &[listener(json!({"hostname": "*.x"}))]);
         gateway(&mut world, key, 2, &[listener(more.clone())]);
         let all = statuses(&mut world);
-        assert_eq!([faults(&all["old"]), faults(&all["new"]["listeners"][0])], ["", expect], "{key} {more}");
+        assert_eq!([faults(&all["old"]), faults(&all["new"]["listeners"][0])], ["", expected], "{key} {more}");
     };
+
     check("e/new", json!({"hostname": "*.x"}), "HostnameConflict Invalid");
     check("e/new", json!({"hostname": "a.x"}), "");
     check("d/new", json!({"hostname": "a.x"}), "HostnameConflict Invalid");
     check("d/new", json!({}), "");
     check("d/new", json!({"protocol": "TCP"}), "ProtocolConflict Invalid");
+
     let mut world = world();
     gateway(
         &mut world,
@@ -164,6 +174,7 @@ fn the_older_gateway_keeps_its_hosts_and_its_port() {
         &[json!({}), json!({"name": "twin"}), json!({"name": "own", "hostname": "x"})].map(listener),
     );
     assert_eq!(statuses(&mut world)["g"]["conditions"][0]["message"], "not served: l, twin");
+
     world.put(service("late", 0, 80, &[]));
     assert!(
         world
@@ -180,26 +191,29 @@ pub fn route(mut world: World, more: Value, mut spec: Value) -> (String, Option<
     gateway(&mut world, "d/g", 0, &[listener(open)]);
     spec["parentRefs"] = json!([{"name": "anothers"}, {"name": "g", "namespace": "d", "sectionName": "l"}]);
     put(&mut world, "httproutes", "e/r", 0, spec);
+
     let all = statuses(&mut world);
-    let told = parts(&world.view)
+    let published = parts(&world.view)
         .into_values()
         .find_map(|part| if let Part::Route(route) = part { Some(route) } else { None });
-    assert_eq!(all["g"]["listeners"][0]["attachedRoutes"], u8::from(told.is_some()));
+    assert_eq!(all["g"]["listeners"][0]["attachedRoutes"], u8::from(published.is_some()));
+
     put(&mut world, "gateways", "d/g", 0, json!({}));
     assert_eq!(statuses(&mut world)["r"], json!({"parents": []}), "stale status is removed");
-    (faults(&all["r"]["parents"][0]), told)
+    (faults(&all["r"]["parents"][0]), published)
 }
 
 #[test]
 fn route_attaches_where_allowed_with_intersecting_hosts() {
-    let check = |more: Value, hosts: &[&str], expect: &str| {
-        let (faults, told) = route(world(), more.clone(), json!({"hostnames": hosts}));
+    let check = |more: Value, hosts: &[&str], expected: &str| {
+        let (faults, published) = route(world(), more.clone(), json!({"hostnames": hosts}));
         assert_eq!(
-            faults + &told.map(|told| told.attachments[0].hosts.join(" ")).unwrap_or_default(),
-            expect,
+            faults + &published.map(|published| published.attachments[0].hosts.join(" ")).unwrap_or_default(),
+            expected,
             "{more}"
         );
     };
+
     let from = |from: &str, team: &str| json!({"allowedRoutes": {"namespaces": {"from": from, "selector": {"matchLabels": {"team": team}}}}});
     check(json!({"allowedRoutes": null}), &[], "NotAllowedByListeners");
     check(from("Same", "e"), &[], "NotAllowedByListeners");
@@ -216,14 +230,15 @@ fn route_attaches_where_allowed_with_intersecting_hosts() {
 
 #[test]
 fn rule_is_either_supported_or_rejected() {
-    let check = |more: Value, expect: &str| {
+    let check = |more: Value, expected: &str| {
         let mut rule = json!({"backendRefs": [{"name": "web", "port": 80}]});
         merge(&mut rule, more);
-        let (faults, told) = route(world(), json!({}), json!({"rules": [rule]}));
-        assert_eq!((&*faults, format!("{told:?}").contains("Target")), (expect, expect.is_empty()), "{rule}");
-        assert_eq!(told.is_none(), expect == "UnsupportedValue");
-        told.and_then(|told| told.rules[0].action.terms.whole_timeout).map(|time| time.as_millis())
+        let (faults, published) = route(world(), json!({}), json!({"rules": [rule]}));
+        assert_eq!((&*faults, format!("{published:?}").contains("Target")), (expected, expected.is_empty()), "{rule}");
+        assert_eq!(published.is_none(), expected == "UnsupportedValue");
+        published.and_then(|published| published.rules[0].action.terms.whole_timeout).map(|time| time.as_millis())
     };
+
     assert_eq!(check(json!({"timeouts": {"request": "0s", "backendRequest": "1m5ms"}}), ""), Some(60_005));
     check(json!({"backendRefs": [{"name": "web", "port": 81}]}), "BackendNotFound");
     check(json!({"backendRefs": [{"name": "web", "port": 80, "kind": "Bucket"}]}), "InvalidKind");
@@ -231,27 +246,31 @@ fn rule_is_either_supported_or_rejected() {
     check(json!({"filters": [{"type": "RequestMirror"}]}), "UnsupportedValue");
     check(json!({"retry": {}}), "UnsupportedValue");
     check(json!({"sessionPersistence": {}}), "UnsupportedValue");
+
     let pattern = |text: &str| json!({"type": "RegularExpression", "name": "n", "value": text, "method": text});
-    for (text, expect) in [("/a+", ""), ("(", "UnsupportedValue"), ("a{9999}", "UnsupportedValue")] {
+    for (text, expected) in [("/a+", ""), ("(", "UnsupportedValue"), ("a{9999}", "UnsupportedValue")] {
         for when in [
             json!({"path": pattern(text)}),
             json!({"method": pattern(text)}),
             json!({"headers": [pattern(text)]}),
             json!({"queryParams": [pattern(text)]}),
         ] {
-            check(json!({"matches": [when]}), expect);
+            check(json!({"matches": [when]}), expected);
         }
     }
     check(json!({"matches": vec![json!({"path": pattern("a")}); 65]}), "UnsupportedValue");
+
     let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}}});
     check(json!({"matches": [{"path": pattern("a")}], "filters": [rewrite]}), "UnsupportedValue");
+
     let cors = |cors: Value| json!({"filters": [{"type": "CORS", "cors": cors}]});
     check(cors(json!({"allowOrigins": ["*", "https://*.a.x:1"], "allowMethods": ["*"]})), "");
-    for odd in
+    for invalid in
         [json!({"allowOrigins": ["a.x"]}), json!({"allowOrigins": ["http://a*.x"]}), json!({"allowHeaders": ["a\nb"]})]
     {
-        check(cors(odd), "UnsupportedValue");
+        check(cors(invalid), "UnsupportedValue");
     }
+
     for (name, value) in [("Content-Length", "0"), ("a", "b\r\nc: d")] {
         let set = json!({"set": [{"name": name, "value": value}]});
         check(
@@ -263,17 +282,19 @@ fn rule_is_either_supported_or_rejected() {
 
 #[test]
 fn another_namespaces_service_needs_its_grant() {
-    let check = |key: &str, [kind, namespace]: [&str; 2], to: Value, expect: bool| {
-        let (mut world, from) = (world(), json!({"group": GROUP, "kind": kind, "namespace": namespace}));
+    let check = |key: &str, [kind, namespace]: [&str; 2], to: Value, expected: bool| {
+        let mut world = world();
+        let from = json!({"group": GROUP, "kind": kind, "namespace": namespace});
         put(&mut world, "referencegrants", key, 0, json!({"from": [from], "to": [to]}));
-        let (faults, told) = route(
+        let (faults, published) = route(
             world,
             json!({}),
             json!({"rules": [{"backendRefs": [{"name": "web", "namespace": "d", "port": 80}]}]}),
         );
-        let is_reached = told.unwrap().rules[0].action.shares[0].target.is_some();
-        assert_eq!((faults != "RefNotPermitted", is_reached), (expect, expect), "{key} {from} {to}");
+        let is_reached = published.unwrap().rules[0].action.shares[0].target.is_some();
+        assert_eq!((faults != "RefNotPermitted", is_reached), (expected, expected), "{key} {from} {to}");
     };
+
     check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service"}), true);
     check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service", "name": "web"}), true);
     check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service", "name": "other"}), false);
@@ -285,7 +306,7 @@ fn another_namespaces_service_needs_its_grant() {
 
 #[test]
 fn certificate_goes_to_first_host_claimant() {
-    let check = |host: &str, secret_in: &str, expect: &str| {
+    let check = |host: &str, secret_in: &str, expected: &str| {
         let mut world = world();
         for object in own_ingress(json!({"spec": {"rules": [{"host": "a.x"}, {"host": "*.y"}]}})) {
             world.put(object);
@@ -293,12 +314,14 @@ fn certificate_goes_to_first_host_claimant() {
         let mut more = https(json!({"name": "new", "namespace": secret_in}));
         more["hostname"] = host.into();
         gateway(&mut world, "e/g", 1, &[listener(more)]);
-        let (key, wish) = acme::certificate_requests(&world.view).pop_first().unwrap();
-        let found = wish.rejection.unwrap_or(key.to_string());
-        assert!(found.contains(expect), "{host}: {found}");
-        let is_told = format!("{:?}", world.plan(&Gateways, "gateways")).contains("HostTaken");
-        assert_eq!(is_told, expect == "another namespace", "{host}");
+
+        let (key, request) = acme::certificate_requests(&world.view).pop_first().unwrap();
+        let found = request.rejection.unwrap_or(key.to_string());
+        assert!(found.contains(expected), "{host}: {found}");
+        let is_reported = format!("{:?}", world.plan(&Gateways, "gateways")).contains("HostTaken");
+        assert_eq!(is_reported, expected == "another namespace", "{host}");
     };
+
     check("b.x", "e", "e/new");
     check("a.x", "e", "another namespace");
     check("a.y", "e", "another namespace");
@@ -309,32 +332,37 @@ fn certificate_goes_to_first_host_claimant() {
 #[test]
 fn node_report_affects_only_its_own_address() {
     let mut world = world();
-    for (n, said) in [(2, "80, 443, 81; no usable certificate is in d/tls"), (3, "80")] {
+    for (n, ports) in [(2, "80, 443, 81; no usable certificate is in d/tls"), (3, "80")] {
         let mut node = node(n, json!({}));
-        node["status"]["conditions"][1]["message"] = format!("Gateways are served on {said}").into();
+        node["status"]["conditions"][1]["message"] = format!("Gateways are served on {ports}").into();
         world.put(node);
     }
+
     let listeners = [https(json!({"name": "tls"})), json!({"name": "a"}), json!({"name": "b", "port": 81})];
     gateway(&mut world, "d/g", 0, &listeners.map(listener));
+
     let status = statuses(&mut world)["g"].take();
-    let addresses: Vec<_> = list_at(&status, &["addresses"]).iter().map(|one| str_at(one, &["value"])).collect();
+    let addresses: Vec<_> =
+        list_at(&status, &["addresses"]).iter().map(|address| str_at(address, &["value"])).collect();
     assert_eq!((addresses, &*faults(&status["listeners"][0])), (vec!["192.0.2.1", "192.0.2.2"], ""));
 }
 
 #[test]
 fn omits_unresolvable_mirror() {
-    let check = |more: Value, expect: &str| {
+    let check = |more: Value, expected: &str| {
         let mut mirror = json!({"backendRef": {"name": "web", "port": 80}});
         merge(&mut mirror, more);
         let filter = json!({"type": "RequestMirror", "requestMirror": mirror});
         let rule = json!({"backendRefs": [{"name": "web", "port": 80}], "filters": [filter, filter]});
-        let (faults, told) = route(world(), json!({}), json!({"rules": [rule]}));
-        let actions = || told.iter().map(|told| &told.rules[0].action);
+
+        let (faults, published) = route(world(), json!({}), json!({"rules": [rule]}));
+        let actions = || published.iter().map(|published| &published.rules[0].action);
         let mirrors = actions().flat_map(|action| &action.filters.mirrors);
-        let mirrors: Vec<_> = mirrors.map(|one| format!("{}/{}", one.numerator, one.denominator)).collect();
-        assert_eq!(faults + &mirrors.join(" "), expect, "{mirror}");
+        let mirrors: Vec<_> = mirrors.map(|mirror| format!("{}/{}", mirror.numerator, mirror.denominator)).collect();
+        assert_eq!(faults + &mirrors.join(" "), expected, "{mirror}");
         assert!(actions().all(|action| action.shares[0].target.is_some()));
     };
+
     check(json!({}), "100/100 100/100");
     check(json!({"percent": 0}), "0/100 0/100");
     check(json!({"fraction": {"numerator": 1, "denominator": 3}}), "1/3 1/3");
@@ -347,24 +375,26 @@ fn omits_unresolvable_mirror() {
 
 #[test]
 fn udp_ports_are_separate_from_tcp() {
-    let check = |service: &str, expect: &str| {
+    let check = |service: &str, expected: &str| {
         let mut world = world();
         world.put(object("v1", "Service", "dns", json!({"spec": {"ports": [{"port": 80, "protocol": "UDP"}]}})));
         gateway(&mut world, "d/g", 0, &[json!({}), json!({"name": "u", "protocol": "UDP"})].map(listener));
         let rules = json!([{"backendRefs": [{"name": service, "port": 80}]}]);
         put(&mut world, "udproutes", "d/r", 0, json!({"parentRefs": [{"name": "g"}], "rules": rules}));
+
         let all = statuses(&mut world);
-        assert_eq!([faults(&all["g"]), faults(&all["r"]["parents"][0])], ["", expect]);
+        assert_eq!([faults(&all["g"]), faults(&all["r"]["parents"][0])], ["", expected]);
         assert_eq!([0, 1].map(|at| all["g"]["listeners"][at]["attachedRoutes"].clone()), [0, 1]);
-        assert_eq!(format!("{:?}", parts(&world.view)).contains("Udp(80)"), expect.is_empty());
+        assert_eq!(format!("{:?}", parts(&world.view)).contains("Udp(80)"), expected.is_empty());
     };
+
     check("dns", "");
     check("web", "BackendNotFound");
 }
 
 #[test]
 fn a_listener_set_adds_to_a_gateway_that_allows_it() {
-    let check = |from: Value, more: Value, expect: [&str; 3]| {
+    let check = |from: Value, more: Value, expected: [&str; 3]| {
         let mut world = world();
         let allowed = json!({"namespaces": {"from": from, "selector": {"matchLabels": {"team": "e"}}}});
         let own = [listener(json!({"hostname": "*.x"}))];
@@ -375,6 +405,7 @@ fn a_listener_set_adds_to_a_gateway_that_allows_it() {
             1,
             json!({"gatewayClassName": "c", "allowedListeners": allowed, "listeners": own}),
         );
+
         gateway(&mut world, "f/other", 2, &[listener(json!({"hostname": "a.y"}))]);
         let set = |more: Value| json!({"parentRef": {"name": "g", "namespace": "d"}, "listeners": [listener(more)]});
         put(&mut world, "listenersets", "e/s", 3, set(more.clone()));
@@ -383,17 +414,20 @@ fn a_listener_set_adds_to_a_gateway_that_allows_it() {
         put(&mut world, "httproutes", "e/r", 0, json!({"parentRefs": [{"kind": "ListenerSet", "name": "s"}]}));
         let from = json!({"group": GROUP, "kind": "Gateway", "namespace": "e"});
         put(&mut world, "referencegrants", "d/a", 0, json!({"from": [from], "to": [{"kind": "Secret"}]}));
+
         let all = statuses(&mut world);
         let found = [&all["s"], &all["s"]["listeners"][0], &all["r"]["parents"][0]].map(faults);
-        assert_eq!(found, expect, "{allowed} {more}");
+        assert_eq!(found, expected, "{allowed} {more}");
         assert_eq!([faults(&all["g"]), faults(&all["other"])], ["", ""]);
-        assert_eq!(all["g"]["attachedListenerSets"], u8::from(expect[2].is_empty()));
+        assert_eq!(all["g"]["attachedListenerSets"], u8::from(expected[2].is_empty()));
     };
+
     let host = |host: &str| json!({"hostname": host});
-    let refused = ["NotAllowed NotAllowed", "UnsupportedValue Invalid", "NoMatchingParent"];
-    for (from, expect) in [(json!(null), refused), (json!("Same"), refused), (json!("Selector"), [""; 3])] {
-        check(from, host("a.x"), expect);
+    let rejected = ["NotAllowed NotAllowed", "UnsupportedValue Invalid", "NoMatchingParent"];
+    for (from, expected) in [(json!(null), rejected), (json!("Same"), rejected), (json!("Selector"), [""; 3])] {
+        check(from, host("a.x"), expected);
     }
+
     for taken in ["*.x", "a.y"] {
         check(
             json!("All"),
@@ -401,20 +435,21 @@ fn a_listener_set_adds_to_a_gateway_that_allows_it() {
             ["ListenersNotValid ListenersNotValid", "HostnameConflict Invalid", "NoMatchingParent"],
         );
     }
+
     check(json!("All"), https(json!({"name": "tls"})), [""; 3]);
     check(json!("All"), https(json!({"name": "tls", "namespace": "d"})), ["Pending", "Invalid RefNotPermitted", ""]);
 }
 
 #[test]
 fn warns_gateway_about_older_catch_all_ingress() {
-    for (hosts, expect) in [(json!([]), true), (json!(["a.x"]), false)] {
+    for (hosts, expected) in [(json!([]), true), (json!(["a.x"]), false)] {
         let mut world = world();
         for object in own_ingress(json!({})) {
             world.put(object);
         }
         gateway(&mut world, "d/g", 1, &[listener(json!({}))]);
         put(&mut world, "httproutes", "d/r", 1, json!({"parentRefs": [{"name": "g"}], "hostnames": hosts}));
-        assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i claimed any host first"), expect);
+        assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i claimed any host first"), expected);
     }
 }
 
@@ -426,16 +461,17 @@ fn listener_added_to_an_old_gateway_does_not_take_a_host() {
     let metadata = json!({"namespace": "e", "name": "old", "creationTimestamp": "1970-01-01T00:00:01Z", "annotations": annotations});
     let spec = json!({"gatewayClassName": "c", "listeners": [listener(json!({"hostname": "a.x"}))]});
     store(&mut world, "gateways", &json!({"metadata": metadata, "spec": spec}));
+
     let all = statuses(&mut world);
     assert_eq!(["young", "old"].map(|name| faults(&all[name]["listeners"][0])), ["", "HostnameConflict Invalid"]);
 }
 
 #[test]
 fn route_whose_hosts_and_matches_multiply_too_far_is_rejected() {
-    for (count, expect) in [(90, ""), (91, "UnsupportedValue")] {
+    for (count, expected) in [(90, ""), (91, "UnsupportedValue")] {
         let hostnames: Vec<_> = (0..count).map(|n| format!("h{n}.x")).collect();
-        let (faults, told) =
+        let (faults, published) =
             route(world(), json!({}), json!({"hostnames": hostnames, "rules": vec![json!({}); count]}));
-        assert_eq!((&*faults, told.is_some()), (expect, expect.is_empty()));
+        assert_eq!((&*faults, published.is_some()), (expected, expected.is_empty()));
     }
 }

@@ -41,37 +41,40 @@ fn route(world: &mut World, plural: &str) {
 }
 
 /// The configuration sent to nodes: the listener, the route's backend share and the CA names.
-fn told(world: &World) -> (routing::Listener, routing::WeightedBackend, Vec<String>) {
-    let mut told = <(routing::Listener, routing::WeightedBackend, Vec<String>)>::default();
+fn node_config(world: &World) -> (routing::Listener, routing::WeightedBackend, Vec<String>) {
+    let mut config = <(routing::Listener, routing::WeightedBackend, Vec<String>)>::default();
     for part in parts(&world.view).into_values() {
         match part {
-            Part::Listeners(mut all) => told.0 = all.remove(0),
-            Part::Route(mut route) => told.1 = route.rules[0].action.shares.remove(0),
-            Part::Authority { name, .. } => told.2.push(name),
+            Part::Listeners(mut all) => config.0 = all.remove(0),
+            Part::Route(mut route) => config.1 = route.rules[0].action.shares.remove(0),
+            Part::Authority { name, .. } => config.2.push(name),
             Part::Challenges(_) => {}
         }
     }
-    told
+    config
 }
 
 #[test]
 fn invalid_backend_tls_policy_fails_closed() {
-    let check = |more: Value, expect: &str| {
+    let check = |more: Value, expected: &str| {
         let mut world = world();
         gateway(&mut world, "d/g", 0, &[listener(json!({}))]);
         route(&mut world, "httproutes");
         policy(&mut world, "p", 0, None, more.clone());
-        let (all, (_, share, authorities)) = (statuses(&mut world), told(&world));
+
+        let (all, (_, share, authorities)) = (statuses(&mut world), node_config(&world));
         let ancestor = &all["p"]["ancestors"][0];
         assert_eq!(ancestor["ancestorRef"], json!({"group": GROUP, "kind": "Gateway", "namespace": "d", "name": "g"}));
-        assert_eq!(format!("{}|{}", faults(ancestor), authorities.join(" ")), expect, "{more}");
+        assert_eq!(format!("{}|{}", faults(ancestor), authorities.join(" ")), expected, "{more}");
         let is_followed = ancestor["conditions"][0]["status"] == "True";
         let found = [share.target.is_some(), share.tls.is_some(), faults(&all["r"]["parents"][0]).is_empty()];
         assert_eq!(found, [is_followed; 3], "{more}");
+
         put(&mut world, "httproutes", "d/r", 0, json!({}));
         assert_eq!(statuses(&mut world)["p"], json!({"ancestors": []}), "stale status is removed");
         share.tls.map(|tls| tls.names)
     };
+
     let named = |names| json!({"caCertificateRefs": maps(names)});
     assert_eq!(check(json!({}), "|d/ca"), Some(vec![AltName::Host("p".into())]));
     let uri = json!({"subjectAltNames": [{"type": "URI", "uri": "spiffe://a"}]});
@@ -88,16 +91,18 @@ fn invalid_backend_tls_policy_fails_closed() {
 
 #[test]
 fn more_specific_then_older_policy_wins() {
-    let check = |a: (u8, Option<&str>), b: (u8, Option<&str>), expect: [&str; 3]| {
+    let check = |a: (u8, Option<&str>), b: (u8, Option<&str>), expected: [&str; 3]| {
         let mut world = world();
         gateway(&mut world, "d/g", 0, &[listener(json!({}))]);
         route(&mut world, "httproutes");
         policy(&mut world, "a", a.0, a.1, json!({}));
         policy(&mut world, "b", b.0, b.1, json!({}));
+
         let all = statuses(&mut world);
         let [of_a, of_b] = ["a", "b"].map(|name| faults(&all[name]["ancestors"][0]));
-        assert_eq!([told(&world).1.tls.unwrap().hostname, of_a, of_b], expect, "{a:?} {b:?}");
+        assert_eq!([node_config(&world).1.tls.unwrap().hostname, of_a, of_b], expected, "{a:?} {b:?}");
     };
+
     check((2, None), (1, None), ["b", "Conflicted", ""]);
     check((1, Some("p")), (1, Some("p")), ["a", "", "Conflicted"]);
     check((1, None), (2, Some("p")), ["b", "", ""]);
@@ -106,8 +111,9 @@ fn more_specific_then_older_policy_wins() {
 
 #[test]
 fn nodes_get_backend_client_key_only_when_used() {
-    let check = |secret: Value, (plural, more): (&str, Value), expect: (&str, bool, Option<&str>)| {
-        let (mut world, tls) = (world(), json!({"backend": {"clientCertificateRef": secret}}));
+    let check = |secret: Value, (plural, more): (&str, Value), expected: (&str, bool, Option<&str>)| {
+        let mut world = world();
+        let tls = json!({"backend": {"clientCertificateRef": secret}});
         put(
             &mut world,
             "gateways",
@@ -116,17 +122,21 @@ fn nodes_get_backend_client_key_only_when_used() {
             json!({"gatewayClassName": "c", "tls": tls, "listeners": [listener(more)]}),
         );
         route(&mut world, plural);
-        assert_eq!(told(&world).0.client_secret, None, "no pod wants TLS");
+        assert_eq!(node_config(&world).0.client_secret, None, "no pod wants TLS");
+
         policy(&mut world, "p", 0, None, json!({}));
-        let (all, (listener, share, _)) = (statuses(&mut world), told(&world));
-        assert_eq!((&*faults(&all["g"]), share.tls.is_some(), listener.client_secret.as_deref()), expect, "{secret}");
+        let all = statuses(&mut world);
+        let (listener, share, _) = node_config(&world);
+        assert_eq!((&*faults(&all["g"]), share.tls.is_some(), listener.client_secret.as_deref()), expected, "{secret}");
     };
-    let (own, http) = (|| json!({"name": "tls"}), || ("httproutes", json!({})));
-    let of_tls =
+
+    let own = || json!({"name": "tls"});
+    let http = || ("httproutes", json!({}));
+    let tls_route =
         |mode: &str| ("tlsroutes", json!({"protocol": "TLS", "tls": {"mode": mode, "certificateRefs": [own()]}}));
     check(own(), http(), ("", true, Some("d/tls")));
-    check(own(), of_tls("Terminate"), ("", true, Some("d/tls")));
-    check(own(), of_tls("Passthrough"), ("", false, None));
+    check(own(), tls_route("Terminate"), ("", true, Some("d/tls")));
+    check(own(), tls_route("Passthrough"), ("", false, None));
     check(json!({"name": "password"}), http(), ("InvalidClientCertificateRef", true, None));
     check(json!({"name": "unfit"}), http(), ("InvalidClientCertificateRef", true, Some("d/unfit")));
     check(json!({"name": "tls", "namespace": "e"}), http(), ("RefNotPermitted", true, None));
@@ -134,12 +144,15 @@ fn nodes_get_backend_client_key_only_when_used() {
 
 #[test]
 fn validates_clients_against_resolvable_cas() {
-    let check = |frontend: Value, expect: &str, demanded: Option<&[&str]>| {
-        let (mut world, listeners) = (world(), [listener(https(json!({"name": "tls"})))]);
+    let check = |frontend: Value, expected: &str, demanded: Option<&[&str]>| {
+        let mut world = world();
+        let listeners = [listener(https(json!({"name": "tls"})))];
         let spec = json!({"gatewayClassName": "c", "tls": {"frontend": frontend}, "listeners": listeners});
         put(&mut world, "gateways", "d/g", 0, spec);
-        let (all, (listener, _, authorities)) = (statuses(&mut world), told(&world));
-        assert_eq!(faults(&all["g"]["listeners"][0]), expect, "{frontend}");
+
+        let all = statuses(&mut world);
+        let (listener, _, authorities) = node_config(&world);
+        assert_eq!(faults(&all["g"]["listeners"][0]), expected, "{frontend}");
         assert_eq!(
             json!([listener.clients, authorities]),
             json!([demanded, demanded.unwrap_or_default()]),
@@ -147,15 +160,17 @@ fn validates_clients_against_resolvable_cas() {
         );
         faults(&all["g"])
     };
-    let of = |names| json!({"validation": {"caCertificateRefs": maps(names)}});
-    check(json!({"default": of(&["ca"])}), "", Some(&["d/ca"]));
-    check(json!({"default": of(&["ca", "junk"])}), "InvalidCACertificateRef", Some(&["d/ca"]));
-    check(json!({"default": of(&["e/ca"])}), "NoValidCACertificate Invalid RefNotPermitted", Some(&[]));
-    check(json!({"default": of(&[])}), "NoValidCACertificate Invalid", Some(&[]));
-    check(json!({"default": of(&["ca"]), "perPort": [{"port": 443, "tls": {}}]}), "", None);
-    check(json!({"default": {}, "perPort": [{"port": 443, "tls": of(&["ca"])}]}), "", Some(&["d/ca"]));
-    check(json!({"default": {}, "perPort": [{"port": 444, "tls": of(&["ca"])}]}), "", None);
-    let mut lax = of(&["ca"]);
+
+    let validation = |names| json!({"validation": {"caCertificateRefs": maps(names)}});
+    check(json!({"default": validation(&["ca"])}), "", Some(&["d/ca"]));
+    check(json!({"default": validation(&["ca", "junk"])}), "InvalidCACertificateRef", Some(&["d/ca"]));
+    check(json!({"default": validation(&["e/ca"])}), "NoValidCACertificate Invalid RefNotPermitted", Some(&[]));
+    check(json!({"default": validation(&[])}), "NoValidCACertificate Invalid", Some(&[]));
+    check(json!({"default": validation(&["ca"]), "perPort": [{"port": 443, "tls": {}}]}), "", None);
+    check(json!({"default": {}, "perPort": [{"port": 443, "tls": validation(&["ca"])}]}), "", Some(&["d/ca"]));
+    check(json!({"default": {}, "perPort": [{"port": 444, "tls": validation(&["ca"])}]}), "", None);
+
+    let mut lax = validation(&["ca"]);
     lax["validation"]["mode"] = "AllowInsecureFallback".into();
     assert_eq!(check(json!({"default": lax}), "", None), "ConfigurationChanged");
 }
@@ -165,8 +180,9 @@ fn only_referenced_config_maps_trigger_updates() {
     let mut world = world();
     gateway(&mut world, "d/g", 0, &[listener(json!({}))]);
     policy(&mut world, "p", 0, None, json!({}));
-    for (name, expect) in [("ca", true), ("junk", false)] {
+
+    for (name, expected) in [("ca", true), ("junk", false)] {
         let change = world.view.apply(&Resource::new("", "v1", "configmaps"), &Key::new("d", name), None).unwrap();
-        assert_eq!(is_affected_by(&world.view, &change), expect, "{name}");
+        assert_eq!(is_affected_by(&world.view, &change), expected, "{name}");
     }
 }

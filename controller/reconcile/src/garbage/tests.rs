@@ -49,23 +49,27 @@ impl TestObject {
     }
 }
 
-fn world(things: Vec<TestObject>) -> View {
+fn world(objects: Vec<TestObject>) -> View {
     let mut view = crate::testing::empty_view();
-    for thing in things {
-        put(&mut view, thing);
+    for test_object in objects {
+        put(&mut view, test_object);
     }
     view
 }
 
-fn put(view: &mut View, thing: TestObject) -> Change {
-    let mut meta = thing.meta;
-    for (field, text) in
-        [("name", thing.uid), ("namespace", thing.namespace), ("uid", thing.uid), ("resourceVersion", "7")]
-    {
+fn put(view: &mut View, test_object: TestObject) -> Change {
+    let mut meta = test_object.meta;
+    for (field, text) in [
+        ("name", test_object.uid),
+        ("namespace", test_object.namespace),
+        ("uid", test_object.uid),
+        ("resourceVersion", "7"),
+    ] {
         meta[field] = json!(text);
     }
     let object = json!({"metadata": meta}).to_string();
-    view.apply(&thing.resource, &Key::new(thing.namespace, thing.uid), Some(object.as_bytes())).unwrap()
+    view.apply(&test_object.resource, &Key::new(test_object.namespace, test_object.uid), Some(object.as_bytes()))
+        .unwrap()
 }
 
 fn planned(view: &View, uid: &str) -> Plan {
@@ -78,6 +82,7 @@ fn planned(view: &View, uid: &str) -> Plan {
         virtual_ip: None,
         pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
     };
+
     let context = Context {
         view,
         now: Timestamp::UNIX_EPOCH,
@@ -90,8 +95,8 @@ fn planned(view: &View, uid: &str) -> Plan {
 }
 
 /// A plan summary: deletions with their propagation, remaining owners or finalizers, events, and requeues.
-fn short(plan: &Plan) -> String {
-    let mut said: Vec<String> = plan
+fn summarize(plan: &Plan) -> String {
+    let mut lines: Vec<String> = plan
         .actions
         .iter()
         .map(|action| match action {
@@ -102,7 +107,7 @@ fn short(plan: &Plan) -> String {
             Action::Patch { key, patch, .. } => {
                 assert_eq!(patch["metadata"]["resourceVersion"], "7", "a patch is conditional on the version read");
                 let owners = patch["metadata"].get("ownerReferences").map(|owners| {
-                    let one = |o: &Value| {
+                    let describe = |o: &Value| {
                         format!(
                             "{}{}",
                             o["uid"].as_str().unwrap(),
@@ -111,7 +116,7 @@ fn short(plan: &Plan) -> String {
                     };
                     format!(
                         "owners[{}]",
-                        owners.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(",")
+                        owners.as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(",")
                     )
                 });
                 let finalizers = patch["metadata"].get("finalizers").map(|f| format!("finalizers{f}"));
@@ -122,13 +127,13 @@ fn short(plan: &Plan) -> String {
         })
         .collect();
     if plan.again_at.is_some() {
-        said.push("again".into());
+        lines.push("again".into());
     }
-    said.join("; ")
+    lines.join("; ")
 }
 
-fn check(what: &str, things: Vec<TestObject>, uid: &str, expect: &str) {
-    assert_eq!(short(&planned(&world(things), uid)), expect, "{what}");
+fn check(what: &str, objects: Vec<TestObject>, uid: &str, expected: &str) {
+    assert_eq!(summarize(&planned(&world(objects), uid)), expected, "{what}");
 }
 
 #[test]
@@ -151,8 +156,13 @@ fn collects_dependents_by_owner_state() {
     check("one of two is gone", vec![map("o"), map("x").of_map("o").of_map("p")], "x", "x owners[o!]");
     check("both are gone", vec![map("x").of_map("o").of_map("p")], "x", "delete x Background");
     check("already being deleted", vec![map("x").of_map("o").deleting(&["a.example/b"])], "x", "");
-    check("it wanted to orphan", vec![map("x").of_map("o").with_finalizers(&[ORPHAN])], "x", "delete x Orphan");
-    check("it wanted to wait", vec![map("x").of_map("o").with_finalizers(&[FOREGROUND])], "x", "delete x Foreground");
+    check("it has the orphan finalizer", vec![map("x").of_map("o").with_finalizers(&[ORPHAN])], "x", "delete x Orphan");
+    check(
+        "it has the foreground finalizer",
+        vec![map("x").of_map("o").with_finalizers(&[FOREGROUND])],
+        "x",
+        "delete x Foreground",
+    );
     check(
         "an owner that is being deleted by itself still owns",
         vec![map("o").deleting(&["a.example/b"]), map("x").of_map("o")],
@@ -165,17 +175,20 @@ fn collects_dependents_by_owner_state() {
 #[test]
 fn unknown_is_not_absent() {
     let certificate = |x: TestObject| x.of("cert-manager.io/v1", "Certificate", "c", "c", true);
+
     check("a kind that is not served", vec![certificate(map("x"))], "x", "again");
     check("beside one that is gone", vec![certificate(map("x").of_map("o"))], "x", "again");
     check("alongside an existing owner", vec![map("o"), certificate(map("x").of_map("o"))], "x", "again");
+
     let old = map("x").of("extensions/v1beta1", "Deployment", "d", "d", true);
     check("a version that is not served", vec![old], "x", "again");
     check("a namespaced owner of a cluster-scoped object", vec![role("x").of_map("o")], "x", "again");
+
     // It may be the owner or another object with the same name.
     let mut view = world(vec![map("x").of_map("o")]);
     let unreadable: &[u8] = b"7";
     assert!(view.apply(&map("o").resource, &Key::new("d", "o"), Some(unreadable)).is_err());
-    assert_eq!(short(&planned(&view, "x")), "again", "an owner that cannot be read");
+    assert_eq!(summarize(&planned(&view, "x")), "again", "an owner that cannot be read");
     check(
         "a review is never an owner",
         vec![map("x").of("authorization.k8s.io/v1", "SubjectAccessReview", "r", "r", true)],
@@ -192,17 +205,19 @@ fn owners_must_share_namespace_or_be_cluster_scoped() {
         "x",
         "event OwnerRefInvalidNamespace; delete x Background",
     );
+
     let of_role = |x: TestObject| x.of("rbac.authorization.k8s.io/v1", "ClusterRole", "r", "r", true);
     check("an owner without a namespace", vec![role("r"), of_role(map("x"))], "x", "");
     check("the same, gone", vec![of_role(map("x"))], "x", "delete x Background");
     check("the owner is also cluster-scoped", vec![role("r"), of_role(role("x"))], "x", "");
+
     let scaler = TestObject { resource: Resource::new("autoscaling", "v2", "horizontalpodautoscalers"), ..map("h") };
     let owned = map("x").of("autoscaling/v2", "HorizontalPodAutoscaler", "h", "h", true);
     check("a kind without a version v1", vec![scaler, owned], "x", "");
 }
 
 #[test]
-fn foreground() {
+fn foreground_deletion_waits_for_blocking_dependents() {
     let waiting = || map("o").deleting(&[FOREGROUND]);
     check("the owner waits for blocking dependents", vec![waiting(), map("x").of_map("o")], "o", "");
     check("the dependent is deleted", vec![waiting(), map("x").of_map("o")], "x", "delete x Background");
@@ -224,10 +239,12 @@ fn foreground() {
         "x",
         "delete x Background",
     );
+
     let free = map("x").of("v1", "ConfigMap", "o", "o", false);
     check("a non-blocking dependent is not waited for", vec![waiting(), free], "o", "o finalizers[]");
     let free = map("x").of("v1", "ConfigMap", "o", "o", false);
     check("but is still deleted", vec![waiting(), free], "x", "delete x Background");
+
     check(
         "no dependents left",
         vec![map("o").deleting(&["a.example/b", FOREGROUND])],
@@ -247,8 +264,10 @@ fn breaks_ownership_cycles() {
     let pair = || vec![map("a").of_map("b").deleting(&[FOREGROUND]), map("b").of_map("a")];
     check("the first waits for the second", pair(), "a", "");
     check("the second must not hold the first", pair(), "b", "b owners[a]");
+
     let both = || vec![map("a").of_map("b").deleting(&[FOREGROUND]), map("b").of_map("a").deleting(&[FOREGROUND])];
     check("both are in foreground deletion", both(), "a", "a owners[b]");
+
     let three = || {
         let waits = |x: TestObject| x.deleting(&[FOREGROUND]);
         vec![waits(map("a").of_map("c")), waits(map("b").of_map("a")), waits(map("c").of_map("b"))]
@@ -259,10 +278,10 @@ fn breaks_ownership_cycles() {
 }
 
 #[test]
-fn orphans() {
+fn orphaning_releases_dependents_before_the_owner() {
     let owner = || map("o").deleting(&[ORPHAN]);
     check(
-        "dependents are let go first",
+        "dependents are orphaned first",
         vec![owner(), map("x").of_map("o"), map("y").of_map("o").of_map("p")],
         "o",
         "x owners[]; y owners[p!]",
@@ -274,13 +293,18 @@ fn orphans() {
 #[test]
 fn changes_enqueue_affected_objects() {
     let mut view = world(vec![map("o"), map("x").of_map("o")]);
-    let mut told = |thing: TestObject| {
-        let change = put(&mut view, thing);
+    let mut enqueued_by = |test_object: TestObject| {
+        let change = put(&mut view, test_object);
         GarbageCollector.keys(&view, &change).into_iter().map(|k| k.name).collect::<Vec<_>>()
     };
-    assert_eq!(told(map("o").deleting(&[FOREGROUND])), ["o", "x"], "an owner enters foreground deletion");
-    assert_eq!(told(map("o").deleting(&[FOREGROUND, "a.example/b"])), ["o"], "it waits already");
-    assert_eq!(told(map("x").of("v1", "ConfigMap", "o", "o", false)), ["x", "o"], "a dependent holds it no longer");
-    assert_eq!(told(map("x").of_map("o")), ["x"], "and holds it again");
-    assert_eq!(told(map("x")), ["o"], "a dependent lets go");
+
+    assert_eq!(enqueued_by(map("o").deleting(&[FOREGROUND])), ["o", "x"], "an owner enters foreground deletion");
+    assert_eq!(enqueued_by(map("o").deleting(&[FOREGROUND, "a.example/b"])), ["o"], "it waits already");
+    assert_eq!(
+        enqueued_by(map("x").of("v1", "ConfigMap", "o", "o", false)),
+        ["x", "o"],
+        "a dependent holds it no longer"
+    );
+    assert_eq!(enqueued_by(map("x").of_map("o")), ["x"], "and holds it again");
+    assert_eq!(enqueued_by(map("x")), ["o"], "a dependent drops its owner");
 }

@@ -7,12 +7,12 @@ use skiff_json::{Value, json};
 
 const OLD: &str = "1970-01-01T00:00:00Z";
 
-fn pod(node: &str, made: &str) -> Value {
-    let rest = json!({"metadata": {"creationTimestamp": made}, "spec": {"nodeName": node, "containers": []}});
+fn pod(node: &str, created_at: &str) -> Value {
+    let rest = json!({"metadata": {"creationTimestamp": created_at}, "spec": {"nodeName": node, "containers": []}});
     object("v1", "Pod", "p", rest)
 }
 
-fn with(mut pod: Value, rest: Value) -> Value {
+fn merged(mut pod: Value, rest: Value) -> Value {
     merge(&mut pod, rest);
     pod
 }
@@ -22,11 +22,11 @@ fn disruption_status(reason: &str, at: &str) -> Value {
     json!({"status": {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": at}]}})
 }
 
-fn is(what: &str, world: World, expect: &[&str]) {
-    check(what, &world, &OrphanedPods, "d/p", expect);
+fn assert_plan(what: &str, world: World, expected: &[&str]) {
+    check(what, &world, &OrphanedPods, "d/p", expected);
 }
 
-const ENDS: [&str; 3] = [
+const TERMINATION: [&str; 3] = [
     "update pods d/p/status status.conditions.DisruptionTarget=True",
     "patch pods d/p/status status.phase=Failed",
     "delete pods d/p 0s",
@@ -35,34 +35,41 @@ const ENDS: [&str; 3] = [
 #[test]
 fn deletes_pod_of_deleted_node() {
     let node = || object("v1", "Node", "n", json!({}));
-    is("its node exists", World::of([node(), pod("n", OLD)]), &[]);
-    is("it is gone", World::of([pod("n", OLD)]), &ENDS);
-    let done = with(pod("n", OLD), json!({"status": {"phase": "Succeeded"}}));
-    is("it is gone, and the pod had ended before", World::of([done]), &ENDS[2..]);
-    is("it may be about to register", World::of([pod("n", "1970-01-01T00:16:35Z")]), &["again +5s"]);
-    is("that took too long", World::of([pod("n", "1970-01-01T00:16:30Z")]), &ENDS);
-    is("made by a clock that is ahead", World::of([pod("n", "9999-12-30T00:00:00Z")]), &["again +253402127010s"]);
-    is("unscheduled", World::of([pod("", OLD)]), &[]);
+    assert_plan("its node exists", World::of([node(), pod("n", OLD)]), &[]);
+    assert_plan("it is gone", World::of([pod("n", OLD)]), &TERMINATION);
+
+    let done = merged(pod("n", OLD), json!({"status": {"phase": "Succeeded"}}));
+    assert_plan("it is gone, and the pod had ended before", World::of([done]), &TERMINATION[2..]);
+    assert_plan("it may be about to register", World::of([pod("n", "1970-01-01T00:16:35Z")]), &["again +5s"]);
+    assert_plan("that took too long", World::of([pod("n", "1970-01-01T00:16:30Z")]), &TERMINATION);
+    assert_plan(
+        "made by a clock that is ahead",
+        World::of([pod("n", "9999-12-30T00:00:00Z")]),
+        &["again +253402127010s"],
+    );
+    assert_plan("unscheduled", World::of([pod("", OLD)]), &[]);
+
     let marked = |finalizers: Value| {
-        with(pod("", OLD), json!({"metadata": {"deletionTimestamp": OLD, "finalizers": finalizers}}))
+        merged(pod("", OLD), json!({"metadata": {"deletionTimestamp": OLD, "finalizers": finalizers}}))
     };
-    is("unscheduled and terminating", World::of([marked(json!([]))]), &["delete pods d/p 0s"]);
-    let just_now = with(pod("", OLD), json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
-    is("and being removed by the API server", World::of([just_now]), &["again +1s"]);
-    is("or held", World::of([marked(json!(["example.com/hold"]))]), &[]);
+    assert_plan("unscheduled and terminating", World::of([marked(json!([]))]), &["delete pods d/p 0s"]);
+
+    let just_now = merged(pod("", OLD), json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
+    assert_plan("and being removed by the API server", World::of([just_now]), &["again +1s"]);
+    assert_plan("held by a finalizer", World::of([marked(json!(["example.com/hold"]))]), &[]);
 }
 
 /// A Node is deleted while its machine keeps running.
 #[test]
 fn deletes_fenced_pod_after_lease_expires() {
     let member =
-        || with(pod("n", OLD), json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "s")}}));
-    is("the condition is set", World::of([member()]), &ENDS[..1]);
-    let at = |reason: &str, at: &str| World::of([with(member(), disruption_status(reason, at))]);
-    is("the wait starts once no lease can follow", at(LEASE_WITHHELD, OLD), &[ENDS[0], "again +6.5s"]);
-    is("it may still run", at(NO_NODE, "1970-01-01T00:16:35Z"), &["again +1.5s"]);
-    is("it has ended", at(NO_NODE, "1970-01-01T00:16:33Z"), &ENDS[1..]);
-    is("the condition has a different reason", at("EvictionByEvictionAPI", OLD), &ENDS[..1]);
+        || merged(pod("n", OLD), json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "s")}}));
+    assert_plan("the condition is set", World::of([member()]), &TERMINATION[..1]);
+    let at = |reason: &str, at: &str| World::of([merged(member(), disruption_status(reason, at))]);
+    assert_plan("the wait starts once no lease can follow", at(LEASE_WITHHELD, OLD), &[TERMINATION[0], "again +6.5s"]);
+    assert_plan("it may still run", at(NO_NODE, "1970-01-01T00:16:35Z"), &["again +1.5s"]);
+    assert_plan("it has ended", at(NO_NODE, "1970-01-01T00:16:33Z"), &TERMINATION[1..]);
+    assert_plan("the condition has a different reason", at("EvictionByEvictionAPI", OLD), &TERMINATION[..1]);
 }
 
 /// Otherwise a second deletion, before the mark is cleared, would count its wait from the first.
@@ -76,11 +83,11 @@ fn a_returning_node_gets_no_lease_while_its_fenced_pod_is_marked() {
         ("it waits", OLD, fenced(), NO_NODE, true),
         ("it is evicted", OLD, fenced(), "EvictionByEvictionAPI", false),
         ("it may run twice", OLD, json!({}), NO_NODE, false),
-        ("it has ended", OLD, with(fenced(), json!({"status": {"phase": "Failed"}})), NO_NODE, false),
+        ("it has ended", OLD, merged(fenced(), json!({"status": {"phase": "Failed"}})), NO_NODE, false),
         ("its owner wrote the mark", "1970-01-01T00:16:01Z", fenced(), NO_NODE, false),
     ] {
         let node = object("v1", "Node", "n", json!({"metadata": {"creationTimestamp": joined}}));
-        let world = World::of([node, with(with(pod("n", created), disruption_status(reason, OLD)), rest)]);
+        let world = World::of([node, merged(merged(pod("n", created), disruption_status(reason, OLD)), rest)]);
 
         let node = world.view.nodes.get(&Key::new("", "n")).unwrap();
         assert_eq!(has_orphaned_pods(&world.view, node), expected, "{what}");
@@ -90,16 +97,16 @@ fn a_returning_node_gets_no_lease_while_its_fenced_pod_is_marked() {
 #[test]
 fn a_returning_node_ends_the_wait_for_its_lease() {
     let node = || object("v1", "Node", "n", json!({}));
-    let marked = |rest: Value| with(with(pod("n", OLD), disruption_status(NO_NODE, "1970-01-01T00:16:39Z")), rest);
+    let marked = |rest: Value| merged(merged(pod("n", OLD), disruption_status(NO_NODE, "1970-01-01T00:16:39Z")), rest);
     let cleared = ["update pods d/p/status status.conditions.DisruptionTarget=False"];
 
     let mut world = World::of([marked(json!({}))]);
     let change = world.put(node());
     assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
 
-    is("running", world, &cleared);
-    is("terminating", World::of([node(), marked(json!({"metadata": {"deletionTimestamp": OLD}}))]), &cleared);
-    is("failed", World::of([node(), marked(json!({"status": {"phase": "Failed"}}))]), &[]);
+    assert_plan("running", world, &cleared);
+    assert_plan("terminating", World::of([node(), marked(json!({"metadata": {"deletionTimestamp": OLD}}))]), &cleared);
+    assert_plan("failed", World::of([node(), marked(json!({"status": {"phase": "Failed"}}))]), &[]);
 }
 
 #[test]
@@ -113,37 +120,46 @@ fn deletes_terminating_pod_on_out_of_service_node() {
             json!({"spec": {"taints": [{"key": taint, "effect": "NoExecute"}]}, "status": status}),
         )
     };
-    let going = || with(pod("n", OLD), json!({"metadata": {"deletionTimestamp": OLD}}));
-    is("no out-of-service taint", World::of([node("Unknown", "a"), going()]), &[]);
-    is("it is", World::of([node("Unknown", OUT_OF_SERVICE), going()]), &ENDS[1..]);
-    is("the node reports Ready", World::of([node("True", OUT_OF_SERVICE), going()]), &[]);
-    is("the pod does not end", World::of([node("Unknown", OUT_OF_SERVICE), pod("n", OLD)]), &[]);
+    let terminating = || merged(pod("n", OLD), json!({"metadata": {"deletionTimestamp": OLD}}));
+
+    assert_plan("no out-of-service taint", World::of([node("Unknown", "a"), terminating()]), &[]);
+    assert_plan(
+        "the node is out of service",
+        World::of([node("Unknown", OUT_OF_SERVICE), terminating()]),
+        &TERMINATION[1..],
+    );
+    assert_plan("the node reports Ready", World::of([node("True", OUT_OF_SERVICE), terminating()]), &[]);
+    assert_plan("the pod is not terminating", World::of([node("Unknown", OUT_OF_SERVICE), pod("n", OLD)]), &[]);
 }
 
 #[test]
 fn clears_stale_disruption_condition() {
     let node = || object("v1", "Node", "n", json!({}));
     let at = |reason: &str, at: &str, rest: Value| {
-        World::of([node(), with(with(pod("n", OLD), disruption_status(reason, at)), rest)])
+        World::of([node(), merged(merged(pod("n", OLD), disruption_status(reason, at)), rest)])
     };
     let evicted = "EvictionByEvictionAPI";
-    is("it may come", at(evicted, "1970-01-01T00:14:41Z", json!({})), &["again +1s"]);
+
+    assert_plan("the deletion may still follow", at(evicted, "1970-01-01T00:14:41Z", json!({})), &["again +1s"]);
     let spared = ["update pods d/p/status status.conditions.DisruptionTarget=False"];
-    is("it did not", at(evicted, "1970-01-01T00:14:40Z", json!({})), &spared);
-    is("it ends", at(evicted, OLD, json!({"metadata": {"deletionTimestamp": OLD}})), &[]);
-    is("it has ended", at(evicted, OLD, json!({"status": {"phase": "Failed"}})), &[]);
-    is("its node ends it", at("TerminationByKubelet", OLD, json!({})), &[]);
+    assert_plan("no deletion followed", at(evicted, "1970-01-01T00:14:40Z", json!({})), &spared);
+    assert_plan("the pod is terminating", at(evicted, OLD, json!({"metadata": {"deletionTimestamp": OLD}})), &[]);
+    assert_plan("it has ended", at(evicted, OLD, json!({"status": {"phase": "Failed"}})), &[]);
+    assert_plan("the kubelet terminates the pod", at("TerminationByKubelet", OLD, json!({})), &[]);
 }
 
 #[test]
 fn node_deletion_enqueues_its_pods() {
     let node = object("v1", "Node", "n", json!({}));
     let mut world = World::of([node.clone(), pod("n", OLD)]);
+
     let change = world.put(node.clone());
     assert_eq!(world.affected_keys(&OrphanedPods, &change), "");
+
     let dead = json!({"spec": {"taints": [{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]}});
-    let change = world.put(with(node.clone(), dead));
+    let change = world.put(merged(node.clone(), dead));
     assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
+
     let change = world.remove(&node);
     assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
 }
@@ -162,13 +178,16 @@ fn deletes_oldest_terminated_pods() {
         pod("d", 1, "Succeeded", json!(["example.com/hold"])),
         pod("e", 4, "Failed", none()),
     ]);
-    let check = |kept: usize, expect: &str| {
+
+    let check = |kept: usize, expected: &str| {
         let names: Vec<_> = excess_pods(&world.view, kept).into_iter().map(|(key, _)| key.name.as_str()).collect();
-        assert_eq!(names.join(" "), expect, "{kept} stay");
+        assert_eq!(names.join(" "), expected, "{kept} stay");
     };
+
     check(3, "");
     check(1, "c a");
     check(0, "c a e");
+
     let plan = world.plan(&FinishedPods, "");
     assert_eq!(world.lines(&plan), ["again +20s"]);
 }

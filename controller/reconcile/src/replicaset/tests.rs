@@ -19,7 +19,7 @@ fn set(replicas: i32, rest: Value) -> Value {
 }
 
 /// A matching pod without an owner.
-fn free(name: &str, rest: Value) -> Value {
+fn orphan(name: &str, rest: Value) -> Value {
     let mut pod = object("v1", "Pod", name, json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}));
     merge(&mut pod, rest);
     pod
@@ -27,7 +27,7 @@ fn free(name: &str, rest: Value) -> Value {
 
 /// A pod of the set.
 fn pod(name: &str, rest: Value) -> Value {
-    let mut pod = free(name, json!({"metadata": {"ownerReferences": owned_by("apps/v1", "ReplicaSet", "s")}}));
+    let mut pod = orphan(name, json!({"metadata": {"ownerReferences": owned_by("apps/v1", "ReplicaSet", "s")}}));
     merge(&mut pod, rest);
     pod
 }
@@ -49,53 +49,58 @@ fn counts(replicas: i32, rest: Value) -> Value {
     json!({"status": status})
 }
 
-fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
-    check(what, &World::of(objects), &ReplicaSets, "d/s", expect);
+fn assert_plan(what: &str, objects: Vec<Value>, expected: &[&str]) {
+    check(what, &World::of(objects), &ReplicaSets, "d/s", expected);
 }
 
 #[test]
 fn scales_to_desired_replicas() {
     let none = json!({});
-    let made = "create pods d/s-*";
-    is("no pods yet", vec![set(2, none.clone())], &[made, made]);
-    let one = || pod("p", none.clone());
-    is("one is missing", vec![set(2, counts(1, none.clone())), one()], &[made]);
-    is("whole", vec![set(1, counts(1, none.clone())), one()], &[]);
-    is("zero replicas", vec![set(0, none.clone())], &[]);
+    let create = "create pods d/s-*";
+
+    assert_plan("no pods yet", vec![set(2, none.clone())], &[create, create]);
+    let owned_pod = || pod("p", none.clone());
+    assert_plan("one is missing", vec![set(2, counts(1, none.clone())), owned_pod()], &[create]);
+    assert_plan("all replicas exist", vec![set(1, counts(1, none.clone())), owned_pod()], &[]);
+    assert_plan("zero replicas", vec![set(0, none.clone())], &[]);
     let delete = ["delete pods d/p", "event ReplicaSet d/s SuccessfulDelete: Deleted pod: p"];
-    is("one too many", vec![set(0, counts(1, none.clone())), one()], &delete);
-    is(
+    assert_plan("one too many", vec![set(0, counts(1, none.clone())), owned_pod()], &delete);
+    assert_plan(
         "one that ended counts no more",
         vec![set(1, none.clone()), pod("p", json!({"status": {"phase": "Failed"}}))],
-        &[made],
+        &[create],
     );
-    is(
+    assert_plan(
         "one that is being deleted is replaced at once",
         vec![set(1, none.clone()), pod("p", deleting())],
-        &[made, "update replicasets d/s/status status.terminatingReplicas=1"],
+        &[create, "update replicasets d/s/status status.terminatingReplicas=1"],
     );
-    let refused = |name: &str, made: &str, before: &str| {
-        let noted = json!({"creationTimestamp": made, "annotations": {"skiff.dev/failures": before}});
+
+    let failed_pod = |name: &str, created_at: &str, before: &str| {
+        let noted = json!({"creationTimestamp": created_at, "annotations": {"skiff.dev/failures": before}});
         pod(name, json!({"metadata": noted, "status": {"phase": "Failed"}}))
     };
-    let failed = || refused("p", "1970-01-01T00:16:39Z", "2");
-    is("one that fails over and over is made again later", vec![set(1, none.clone()), failed()], &["again +3s"]);
-    is("the others are not held up by it", vec![set(2, none.clone()), failed()], &[made, "again +3s"]);
-    let before = || refused("q", "1970-01-01T00:16:35Z", "1");
-    is(
-        "nor is its place held twice",
-        vec![set(1, none.clone()), refused("p", "1970-01-01T00:16:36Z", "2"), before()],
-        &[made],
+    let failed = || failed_pod("p", "1970-01-01T00:16:39Z", "2");
+    assert_plan("a repeatedly failing pod backs off", vec![set(1, none.clone()), failed()], &["again +3s"]);
+    assert_plan("the others are not held up by it", vec![set(2, none.clone()), failed()], &[create, "again +3s"]);
+
+    let before = || failed_pod("q", "1970-01-01T00:16:35Z", "1");
+    assert_plan(
+        "earlier failures do not delay it again",
+        vec![set(1, none.clone()), failed_pod("p", "1970-01-01T00:16:36Z", "2"), before()],
+        &[create],
     );
-    is("a set that is being deleted creates no pods", vec![set(2, deleting())], &[]);
-    is("pods of another namespace", vec![set(1, none.clone()), pod("e/p", none.clone())], &[made]);
-    is("gone", vec![one()], &[]);
+
+    assert_plan("a set that is being deleted creates no pods", vec![set(2, deleting())], &[]);
+    assert_plan("pods of another namespace", vec![set(1, none.clone()), pod("e/p", none.clone())], &[create]);
+    assert_plan("gone", vec![owned_pod()], &[]);
 }
 
 #[test]
 fn no_more_than_a_burst_at_once() {
     let world = World::of([set(2000, json!({}))]);
     assert_eq!(world.plan(&ReplicaSets, "d/s").actions.len(), BURST);
+
     let large = json!({"spec": {"containers": [{"name": "c", "args": ["x".repeat(1 << 20)]}]}});
     let world = World::of([set(2000, json!({"spec": {"template": large}}))]);
     assert_eq!(world.plan(&ReplicaSets, "d/s").actions.len(), 3, "a large template is copied less often");
@@ -105,28 +110,33 @@ fn no_more_than_a_burst_at_once() {
 fn adopts_and_releases_pods() {
     let reference = owned_by("apps/v1", "ReplicaSet", "s").to_string();
     let adopt = format!("patch pods d/p metadata.ownerReferences={reference}");
-    let one = "update replicasets d/s/status status.fullyLabeledReplicas=1 status.replicas=1";
-    is("an orphan that fits", vec![set(1, json!({})), free("p", json!({}))], &[&adopt, one]);
+    let status_update = "update replicasets d/s/status status.fullyLabeledReplicas=1 status.replicas=1";
+
+    assert_plan("an orphan that fits", vec![set(1, json!({})), orphan("p", json!({}))], &[&adopt, status_update]);
+
     let ended = json!({"status": {"phase": "Succeeded"}});
-    is("a terminated pod is not adopted", vec![set(0, json!({})), free("p", ended)], &[]);
-    is("an orphan that is being deleted", vec![set(0, json!({})), free("p", deleting())], &[]);
-    is("a set that is being deleted adopts no pods", vec![set(1, deleting()), free("p", json!({}))], &[]);
+    assert_plan("a terminated pod is not adopted", vec![set(0, json!({})), orphan("p", ended)], &[]);
+    assert_plan("an orphan that is being deleted", vec![set(0, json!({})), orphan("p", deleting())], &[]);
+    assert_plan("a set that is being deleted adopts no pods", vec![set(1, deleting()), orphan("p", json!({}))], &[]);
+
     let other = json!({"metadata": {"labels": {"a": "c"}}});
-    is(
+    assert_plan(
         "ours no longer fits",
         vec![set(0, json!({})), pod("p", other.clone())],
         &["patch pods d/p metadata.ownerReferences=[]"],
     );
-    is("an orphan that does not fit", vec![set(0, json!({})), free("p", other)], &[]);
+    assert_plan("an orphan that does not fit", vec![set(0, json!({})), orphan("p", other)], &[]);
+
     let theirs = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "ReplicaSet", "t")}});
-    is("owned by another controller", vec![set(0, json!({})), free("p", theirs)], &[]);
+    assert_plan("owned by another controller", vec![set(0, json!({})), orphan("p", theirs)], &[]);
 }
 
 /// Sets adopt concurrently. The slower one must fail and not steal the pod.
 #[test]
 fn adoption_has_version_precondition() {
-    let world = World::of([set(1, json!({})), free("p", json!({}))]);
+    let world = World::of([set(1, json!({})), orphan("p", json!({}))]);
     let plan = world.plan(&ReplicaSets, "d/s");
+
     let [Action::Patch { patch, .. }, ..] = plan.actions.as_slice() else { panic!("{plan:?}") };
     assert_eq!((&patch["metadata"]["uid"], &patch["metadata"]["resourceVersion"]), (&json!("p"), &json!("7")));
 }
@@ -147,8 +157,9 @@ fn deletes_lowest_ranked_pod_first() {
             json!([{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": n}]);
         pod
     };
-    let goes = |what: &str, first: Value, second: Value, others: Vec<Value>| {
-        for (a, b, expect) in [(&first, &second, "a"), (&second, &first, "b")] {
+
+    let assert_deleted_first = |what: &str, first: Value, second: Value, others: Vec<Value>| {
+        for (a, b, expected) in [(&first, &second, "a"), (&second, &first, "b")] {
             let pods = [pod("a", a.clone()), pod("b", b.clone())];
             let world =
                 World::of(pods.into_iter().chain(others.clone()).chain([set(1 + others.len() as i32, json!({}))]));
@@ -161,43 +172,61 @@ fn deletes_lowest_ranked_pod_first() {
                     _ => None,
                 })
                 .collect();
-            assert_eq!(deleted, [expect], "{what}");
+            assert_eq!(deleted, [expected], "{what}");
         }
     };
-    goes("bound to no node", json!({}), on("n", json!({})), vec![]);
-    goes("pending", on("n", json!({"status": {"phase": "Pending"}})), on("n", json!({})), vec![]);
-    goes("unknown", on("n", json!({"status": {"phase": "Unknown"}})), on("n", json!({})), vec![]);
-    goes("not ready", on("n", json!({})), on("n", ready(since)), vec![]);
-    goes("cheaper to delete", on("n", cost("-5")), on("n", cost("3")), vec![]);
-    goes(
-        "in a crowd",
+
+    assert_deleted_first("bound to no node", json!({}), on("n", json!({})), vec![]);
+    assert_deleted_first("pending", on("n", json!({"status": {"phase": "Pending"}})), on("n", json!({})), vec![]);
+    assert_deleted_first("unknown", on("n", json!({"status": {"phase": "Unknown"}})), on("n", json!({})), vec![]);
+    assert_deleted_first("not ready", on("n", json!({})), on("n", ready(since)), vec![]);
+    assert_deleted_first("cheaper to delete", on("n", cost("-5")), on("n", cost("3")), vec![]);
+    assert_deleted_first(
+        "on a node with more replicas",
         on("n", ready(since)),
         on("m", ready("1970-01-01T00:11:00Z")),
         vec![pod("c", on("n", ready("1970-01-01T00:00:00Z")))],
     );
-    goes("ready for a shorter time", on("n", ready("1970-01-01T00:11:00Z")), on("n", ready(since)), vec![]);
-    goes("restarted more", on("n", restarted(3)), on("n", restarted(1)), vec![]);
-    let made = |at: &str| json!({"metadata": {"creationTimestamp": at}});
-    goes("newer", on("n", made("1970-01-01T00:00:09Z")), on("n", made("1970-01-01T00:00:01Z")), vec![]);
+    assert_deleted_first(
+        "ready for a shorter time",
+        on("n", ready("1970-01-01T00:11:00Z")),
+        on("n", ready(since)),
+        vec![],
+    );
+    assert_deleted_first("restarted more", on("n", restarted(3)), on("n", restarted(1)), vec![]);
+
+    let created_at = |at: &str| json!({"metadata": {"creationTimestamp": at}});
+    assert_deleted_first(
+        "newer",
+        on("n", created_at("1970-01-01T00:00:09Z")),
+        on("n", created_at("1970-01-01T00:00:01Z")),
+        vec![],
+    );
 }
 
 #[test]
-fn the_status_counts() {
+fn status_counts_ready_and_available_replicas() {
     let min = |seconds: i32| json!({"spec": {"minReadySeconds": seconds}});
     let is_ready = || pod("p", ready("1970-01-01T00:16:30Z"));
     let counted = "update replicasets d/s/status";
     let all = "status.fullyLabeledReplicas=1 status.readyReplicas=1 status.replicas=1";
-    is(
+
+    assert_plan(
         "ready is available",
         vec![set(1, json!({})), is_ready()],
         &[&format!("{counted} status.availableReplicas=1 {all}")],
     );
-    is("for long enough", vec![set(1, min(10)), is_ready()], &[&format!("{counted} status.availableReplicas=1 {all}")]);
-    is("not yet", vec![set(1, min(12)), is_ready()], &[&format!("{counted} {all}"), "again +2s"]);
+    assert_plan(
+        "for long enough",
+        vec![set(1, min(10)), is_ready()],
+        &[&format!("{counted} status.availableReplicas=1 {all}")],
+    );
+    assert_plan("not yet", vec![set(1, min(12)), is_ready()], &[&format!("{counted} {all}"), "again +2s"]);
+
     let other = json!({"metadata": {"labels": {"tier": "x"}}});
     let mut labelled = set(1, json!({"status": {"replicas": 1}}));
     labelled["spec"]["template"]["metadata"]["labels"]["tier"] = "y".into();
-    is("other labels than the template's", vec![labelled, pod("p", other)], &[]);
+    assert_plan("other labels than the template's", vec![labelled, pod("p", other)], &[]);
 }
 
 #[test]
@@ -205,10 +234,13 @@ fn pod_change_enqueues_owner_or_matching_sets() {
     let mut world = World::of([set(1, json!({}))]);
     let change = world.put(pod("p", json!({})));
     assert_eq!(world.affected_keys(&ReplicaSets, &change), "d/s");
-    let change = world.put(free("p", json!({})));
+
+    let change = world.put(orphan("p", json!({})));
     assert_eq!(world.affected_keys(&ReplicaSets, &change), "d/s", "it was its set's, and fits it still");
-    let change = world.put(free("p", json!({"metadata": {"labels": {"a": "c"}}})));
+
+    let change = world.put(orphan("p", json!({"metadata": {"labels": {"a": "c"}}})));
     assert_eq!(world.affected_keys(&ReplicaSets, &change), "");
+
     let change = world.remove(&pod("p", json!({})));
     assert_eq!(world.affected_keys(&ReplicaSets, &change), "");
 }
@@ -216,26 +248,31 @@ fn pod_change_enqueues_owner_or_matching_sets() {
 #[test]
 fn reports_rejection_once_while_pods_are_missing() {
     let quota = "pods \"s-x2\" is forbidden: exceeded quota: q";
-    let told = |said: &str| json!({"status": {"conditions": [{"type": FAILURE, "status": "True", "reason": "FailedCreate", "message": said}]}});
-    let refused = |what: &str, said: Option<&str>, is_told: bool| {
-        let world = World::of([set(2, said.map(told).unwrap_or_default().as_object().map_or(json!({}), |o| json!(o)))]);
+    let failure_status = |message: &str| json!({"status": {"conditions": [{"type": FAILURE, "status": "True", "reason": "FailedCreate", "message": message}]}});
+    let check_rejection = |what: &str, message: Option<&str>, is_reported: bool| {
+        let world = World::of([set(
+            2,
+            message.map(failure_status).unwrap_or_default().as_object().map_or(json!({}), |o| json!(o)),
+        )]);
         let actions = ReplicaSets.on_rejected(&world.context(), &Key::new("d", "s"), quota);
         let lines = world.lines(&Plan { actions, again_at: None });
-        let expect = format!("warning ReplicaSet d/s FailedCreate: Error creating: {quota}");
-        assert_eq!(lines.last(), is_told.then_some(&expect), "{what}");
-        assert_eq!(lines.len(), if is_told { 2 } else { 0 }, "{what}");
+        let expected = format!("warning ReplicaSet d/s FailedCreate: Error creating: {quota}");
+        assert_eq!(lines.last(), is_reported.then_some(&expected), "{what}");
+        assert_eq!(lines.len(), if is_reported { 2 } else { 0 }, "{what}");
     };
-    refused("the first", None, true);
-    refused("only the name is another", Some("pods \"s-b7\" is forbidden: exceeded quota: q"), false);
-    refused("for another reason", Some("pods \"s-b7\" is forbidden: violates PodSecurity"), true);
+
+    check_rejection("the first", None, true);
+    check_rejection("only the pod name differs", Some("pods \"s-b7\" is forbidden: exceeded quota: q"), false);
+    check_rejection("for another reason", Some("pods \"s-b7\" is forbidden: violates PodSecurity"), true);
+
     let mut failing = counts(1, json!({}));
-    merge(&mut failing, told(quota));
-    is(
+    merge(&mut failing, failure_status(quota));
+    assert_plan(
         "pods are missing: the condition stays",
         vec![set(2, failing.clone()), pod("p", json!({}))],
         &["create pods d/s-*"],
     );
-    is(
+    assert_plan(
         "all pods exist: the condition is removed",
         vec![set(1, failing), pod("p", json!({}))],
         &["update replicasets d/s/status status.conditions-"],

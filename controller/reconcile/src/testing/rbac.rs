@@ -34,23 +34,26 @@ pub fn require(controller: &str, action: &Action) {
     let Some((verb, resource)) = need(action) else { return };
     let account = account(controller, action);
     let role = if account.starts_with("system:") { account.to_owned() } else { format!("system:controller:{account}") };
-    let names = |rule: &Value, list: &str, name: &str| {
-        let of_all = name.split_once('/').map(|(_, sub)| format!("*/{sub}"));
+
+    let allows = |rule: &Value, list: &str, name: &str| {
+        let wildcard = name.split_once('/').map(|(_, sub)| format!("*/{sub}"));
         rule[list]
             .as_array()
             .into_iter()
             .flatten()
-            .any(|one| one == "*" || *one == name || one.as_str() == of_all.as_deref())
+            .any(|entry| entry == "*" || *entry == name || entry.as_str() == wildcard.as_deref())
     };
+
     // Some roles are namespaced: `NAMESPACE/ROLE`.
     let own = |(name, _): &(&String, &Value)| name.rsplit('/').next() == Some(&role);
     let all = ["clusterRoles", "roles"].iter().filter_map(|kind| ROLES[*kind].as_object()).flatten();
     let rules = all.filter(own).filter_map(|(_, role)| role["rules"].as_array()).flatten();
     let mut fitting = rules.filter(|rule| {
-        names(rule, "verbs", verb)
-            && names(rule, "apiGroups", &resource.group)
-            && names(rule, "resources", &resource.plural)
+        allows(rule, "verbs", verb)
+            && allows(rule, "apiGroups", &resource.group)
+            && allows(rule, "resources", &resource.plural)
     });
+
     assert!(
         fitting.next().is_some(),
         "{controller} acts as {role}, which may not {verb} {} of {:?}",

@@ -55,12 +55,14 @@ fn decide(scheduler: &mut Scheduler) -> Vec<String> {
 
 #[test]
 fn a_pod_goes_where_its_volumes_are() {
-    let check = |what: &str, storage: &[(&str, &str, Value)], expect: &[&str]| {
+    let check = |what: &str, storage: &[(&str, &str, Value)], expected: &[&str]| {
         let mut scheduler = Scheduler::default();
         scheduler.reset(&world(&[with_claim("p", "c")], storage));
-        assert_eq!(decide(&mut scheduler), expect, "{what}");
+        assert_eq!(decide(&mut scheduler), expected, "{what}");
     };
-    let (claims, volumes) = ("persistentvolumeclaims", "persistentvolumes");
+
+    let claims = "persistentvolumeclaims";
+    let volumes = "persistentvolumes";
     check("no such claim", &[], &["0/3 nodes are available: persistentvolumeclaim \"c\" not found"]);
     let unbound = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims";
     check("it should be bound already", &[(claims, "c", claim("", ""))], &[unbound]);
@@ -68,14 +70,21 @@ fn a_pod_goes_where_its_volumes_are() {
     let none = "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity";
     check("to a node that is gone", &[(claims, "c", claim("", "v")), (volumes, "v", volume("n9", "c"))], &[none]);
     check("provisioned on the selected node", &[(claims, "c", claim("local-path", ""))], &["p n1"]);
-    for (node, expect) in [("n3", "p n3"), ("gone", "p n1")] {
+
+    for (node, expected) in [("n3", "p n3"), ("gone", "p n1")] {
         let mut selected = claim("local-path", "");
         selected["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": node});
-        check("its claim selects a node", &[(claims, "c", selected)], &[expect]);
+        check("its claim selects a node", &[(claims, "c", selected)], &[expected]);
     }
+
     let none = "0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind";
-    check("made by hand, and not made", &[(claims, "c", claim("by-hand", ""))], &[none]);
-    check("made by hand", &[(claims, "c", claim("by-hand", "")), (volumes, "v", volume("n2", ""))], &["p n2"]);
+    check("a static volume is missing", &[(claims, "c", claim("by-hand", ""))], &[none]);
+    check(
+        "a static volume exists",
+        &[(claims, "c", claim("by-hand", "")), (volumes, "v", volume("n2", ""))],
+        &["p n2"],
+    );
+
     let on = |hosts: &[&str]| {
         let mut class = local_volumes::class();
         class["allowedTopologies"] =
@@ -83,7 +92,7 @@ fn a_pod_goes_where_its_volumes_are() {
         class
     };
     let some = |hosts: &[&str]| [("storageclasses", "some", on(hosts)), (claims, "c", claim("some", ""))];
-    check("made where its class allows it", &some(&["n2", "n9"]), &["p n2"]);
+    check("provisioned within the allowed topologies", &some(&["n2", "n9"]), &["p n2"]);
     let none = "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity";
     check("its class allows it nowhere", &some(&["n9"]), &[none]);
 }
@@ -97,11 +106,15 @@ fn read_write_once_pod_claim_admits_one_pod() {
     anywhere["spec"].as_object_mut().unwrap().shift_remove("nodeAffinity");
     let storage = [("persistentvolumeclaims", "c", sole), ("persistentvolumes", "v", anywhere)];
     let mut view = world(&[with_claim("p0", "c"), with_claim("p1", "c")], &storage);
+
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view);
+
     let taken = "0/3 nodes are available: 3 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
     assert_eq!(decide(&mut scheduler), ["p0 n1", taken]);
-    let (pods, first) = (Resource::new("", "v1", "pods"), Key::new("d", "p0"));
+
+    let pods = Resource::new("", "v1", "pods");
+    let first = Key::new("d", "p0");
     let gone = view.apply(&pods, &first, None).unwrap();
     scheduler.update(&view, &[gone]);
     assert_eq!(scheduler.place(Duration::from_secs(100), usize::MAX, &mut || 1).len(), 1, "the other one's turn");
@@ -110,18 +123,22 @@ fn read_write_once_pod_claim_admits_one_pod() {
 /// Pods that share a claim go to the same node, even before its volume exists.
 #[test]
 fn pods_sharing_a_claim_follow_the_first() {
-    let (claims, volumes) = ("persistentvolumeclaims", "persistentvolumes");
+    let claims = "persistentvolumeclaims";
+    let volumes = "persistentvolumes";
     let pods: Vec<_> = (0..5).map(|n| with_claim(&format!("p{n}"), "c")).collect();
     let mut view = world(&pods, &[(claims, "c", claim("local-path", ""))]);
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view);
+
     let full = "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) didn't match PersistentVolume's node affinity";
     assert_eq!(decide(&mut scheduler), ["p0 n1", "p1 n1", "p2 n1", "p3 n1", full]);
+
     // The provisioned volume gives the same result.
     let bound =
         [put(&mut view, volumes, "v", volume("n1", "c")), put(&mut view, claims, "c", claim("local-path", "v"))];
     scheduler.update(&view, &bound);
     assert!(decide(&mut scheduler).is_empty(), "already reported");
+
     let gone = view.apply(&Resource::new("", "v1", "pods"), &Key::new("d", "p0"), None).unwrap();
     scheduler.update(&view, &[gone]);
     let later = scheduler.place(Duration::from_secs(20), usize::MAX, &mut || 1);
@@ -134,22 +151,26 @@ fn pod_is_scheduled_once_its_claim_exists() {
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view);
     assert_eq!(decide(&mut scheduler).len(), 1);
-    let came = put(&mut view, "persistentvolumeclaims", "c", claim("by-hand", ""));
-    scheduler.update(&view, &[came]);
+
+    let change = put(&mut view, "persistentvolumeclaims", "c", claim("by-hand", ""));
+    scheduler.update(&view, &[change]);
     assert!(decide(&mut scheduler)[0].contains("didn't find available persistent volumes"));
-    let came = put(&mut view, "persistentvolumes", "v", volume("n2", ""));
-    scheduler.update(&view, &[came]);
+
+    let change = put(&mut view, "persistentvolumes", "v", volume("n2", ""));
+    scheduler.update(&view, &[change]);
     assert_eq!(decide(&mut scheduler), ["p n2"]);
 }
 
 #[test]
 fn volume_zone_labels_restrict_nodes() {
     let zone = "topology.kubernetes.io/zone";
-    let check = |zones: &str, node: Value, expect: bool| {
+    let check = |zones: &str, node: Value, expected: bool| {
         let volume = skiff_json::from_value(json!({"metadata": {"labels": {zone: zones}}})).unwrap();
-        let (terms, labels) = (skiff_view::claims::node_terms(&volume).unwrap(), skiff_json::from_value(node).unwrap());
-        assert_eq!(terms.iter().any(|term| term.matches("n", &labels)), expect, "{zones} from {labels:?}");
+        let terms = skiff_view::claims::node_terms(&volume).unwrap();
+        let labels = skiff_json::from_value(node).unwrap();
+        assert_eq!(terms.iter().any(|term| term.matches("n", &labels)), expected, "{zones} from {labels:?}");
     };
+
     check("a", json!({zone: "a"}), true);
     check("a", json!({zone: "b"}), false);
     check("a__b", json!({zone: "b"}), true);
@@ -158,7 +179,7 @@ fn volume_zone_labels_restrict_nodes() {
 
 #[test]
 fn pod_needs_csi_driver_with_capacity() {
-    let check = |claims: &[&str], more: &[(&str, &str, Value)], expect: &[&str]| {
+    let check = |claims: &[&str], more: &[(&str, &str, Value)], expected: &[&str]| {
         let pods: Vec<_> = claims.iter().enumerate().map(|(n, claim)| with_claim(&format!("p{n}"), claim)).collect();
         let bound = json!({"spec": {"csi": {"driver": "x", "volumeHandle": "h"}, "claimRef": {"namespace": "d", "name": "bound"}}});
         let mut view = world(
@@ -170,21 +191,25 @@ fn pod_needs_csi_driver_with_capacity() {
                 ("persistentvolumes", "v", bound),
             ],
         );
+
         let mut scheduler = Scheduler::default();
         scheduler.reset(&view);
-        let news: Vec<_> =
+        let changes: Vec<_> =
             more.iter().map(|(plural, name, object)| put(&mut view, plural, name, object.clone())).collect();
-        scheduler.update(&view, &news);
+        scheduler.update(&view, &changes);
+
         let got = decide(&mut scheduler);
         assert!(
-            got.len() == expect.len() && got.iter().zip(expect).all(|(got, part)| got.contains(part)),
-            "{got:?}, not {expect:?}"
+            got.len() == expected.len() && got.iter().zip(expected).all(|(got, part)| got.contains(part)),
+            "{got:?}, not {expected:?}"
         );
     };
+
     let on = |node| ("csinodes", node, json!({"spec": {"drivers": [{"name": "x", "allocatable": {"count": 1}}]}}));
     check(&["bound"], &[], &["3 node(s) didn't have the CSI driver x"]);
     check(&["open"], &[], &["p0 n1"]);
     check(&["bound", "bound", "open"], &[on("n2")], &["p0 n2", "p1 n2", "1 node(s) exceed max volume count"]);
+
     let tracks = || ("csidrivers", "x", json!({"spec": {"storageCapacity": true}}));
     let has = |node, size| {
         (

@@ -26,28 +26,33 @@ fn slice(more: Value) -> Value {
     json!({"spec": merge_patch(&spec, &more).unwrap()})
 }
 
-fn way(name: &str, more: Value) -> Value {
+fn device_request(name: &str, more: Value) -> Value {
     merge_patch(&json!({"name": name, "deviceClassName": "gpu"}), &more).unwrap()
 }
 
 fn exactly(all: &[Value]) -> Value {
-    let requests =
-        all.iter().enumerate().map(|(n, one)| json!({"name": format!("r{n}"), "exactly": way("", one.clone())}));
+    let requests = all
+        .iter()
+        .enumerate()
+        .map(|(n, request)| json!({"name": format!("r{n}"), "exactly": device_request("", request.clone())}));
     json!({"requests": requests.collect::<Vec<_>>()})
 }
 
-fn such(expression: &str) -> Value {
+fn selected_by(expression: &str) -> Value {
     json!({"selectors": [{"cel": {"expression": expression}}]})
 }
 
 impl Fixture {
     fn new(slices: &[Value]) -> Fixture {
-        let mut site =
+        let mut fixture =
             Fixture { view: view(&three(), &[]), scheduler: Scheduler::default(), count: 0, writes: Vec::new() };
-        site.scheduler.reset(&site.view);
-        site.put("deviceclasses", "gpu", json!({"spec": such("device.driver == 'x.io'")}));
-        slices.iter().enumerate().for_each(|(n, more)| site.put("resourceslices", &n.to_string(), slice(more.clone())));
-        site
+        fixture.scheduler.reset(&fixture.view);
+        fixture.put("deviceclasses", "gpu", json!({"spec": selected_by("device.driver == 'x.io'")}));
+        slices
+            .iter()
+            .enumerate()
+            .for_each(|(n, more)| fixture.put("resourceslices", &n.to_string(), slice(more.clone())));
+        fixture
     }
 
     fn put(&mut self, plural: &str, name: &str, mut object: Value) {
@@ -79,7 +84,7 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn decides(&mut self, expect: &[&str]) {
+    fn decides(&mut self, expected: &[&str]) {
         self.count += 1;
         self.writes.clear();
         let mut got = Vec::new();
@@ -91,17 +96,18 @@ impl Fixture {
                 .flat_map(allocated_devices)
                 .map(|[.., name]| name)
                 .collect();
-            let (uid, words) = match decision {
+            let (uid, outcome) = match decision {
                 Decision::Bind { uid, node, .. } => (uid, format!("{node}({devices})")),
                 Decision::Preempt { uid, node, .. } => (uid, format!("room on {node}")),
                 Decision::Unschedulable { uid, message, .. } | Decision::Failed { uid, message, .. } => (uid, message),
             };
             self.writes.extend(writes.into_iter().map(|write| (uid.clone(), write)));
-            got.push(words);
+            got.push(outcome);
         }
+
         assert!(
-            got.len() == expect.len() && got.iter().zip(expect).all(|(got, part)| got.contains(part)),
-            "{got:?}, not {expect:?}"
+            got.len() == expected.len() && got.iter().zip(expected).all(|(got, part)| got.contains(part)),
+            "{got:?}, not {expected:?}"
         );
     }
 
@@ -115,15 +121,15 @@ impl Fixture {
 }
 
 #[track_caller]
-fn check(slices: &[Value], devices: Value, expect: &str) {
-    let mut site = Fixture::new(slices);
-    site.wants("p", devices);
-    site.decides(&[expect]);
+fn check(slices: &[Value], devices: Value, expected: &str) {
+    let mut fixture = Fixture::new(slices);
+    fixture.wants("p", devices);
+    fixture.decides(&[expected]);
 }
 
 #[test]
 fn selectors_see_attributes_and_capacity() {
-    for (expression, expect) in [
+    for (expression, expected) in [
         ("device.attributes['x.io'].bus == 1", "n2(b)"),
         ("device.capacity['x.io'].memory.compareTo(quantity('2500Mi')) >= 0", "n2(c)"),
         ("cel.bind(o, device.attributes['o.io'], o.v.isGreaterThan(semver('1.1.0')))", "n2(b)"),
@@ -133,30 +139,33 @@ fn selectors_see_attributes_and_capacity() {
         ("device.driver", "not a bool"),
         ("device.", "CEL compile error"),
     ] {
-        check(&[json!({})], exactly(&[such(expression)]), expect);
+        check(&[json!({})], exactly(&[selected_by(expression)]), expected);
     }
 }
 
 #[test]
 fn requests_and_constraints_are_met_together() {
-    let one = &[json!({})];
+    let slices = &[json!({})];
     let two = |constraint: Value| {
         merge_patch(&exactly(&[json!({}), json!({})]), &json!({"constraints": [constraint]})).unwrap()
     };
-    check(one, json!({}), "n1()");
-    check(one, exactly(&[json!({"count": 2})]), "n2(ab)");
-    check(one, exactly(&[json!({"count": 4})]), NONE);
-    check(one, exactly(&[json!({"allocationMode": "All"})]), "n2(abc)");
-    check(one, exactly(&[json!({}), such("device.attributes['x.io'].bus == 0")]), "n2(ba)");
-    check(one, two(json!({"matchAttribute": "x.io/bus"})), "n2(bc)");
-    check(one, two(json!({"matchAttribute": "x.io/bus", "requests": ["r1"]})), "n2(ab)");
-    check(one, two(json!({"matchAttribute": "x.io/none"})), NONE);
-    check(one, two(json!({"distinctAttribute": "x.io/bus"})), "n2(ab)");
-    check(one, two(json!({"requests": vec!["r0"; 33]})), "more than 32 items");
-    let ways = [4, 2, 1].map(|count| way("w", json!({"count": count})));
-    check(one, json!({"requests": [{"name": "r", "firstAvailable": ways}]}), "n2(ab)");
-    check(one, exactly(&[json!({"deviceClassName": "fpga"})]), "device class fpga does not exist");
-    check(one, exactly(&[json!({"adminAccess": true})]), "adminAccess is not supported");
+
+    check(slices, json!({}), "n1()");
+    check(slices, exactly(&[json!({"count": 2})]), "n2(ab)");
+    check(slices, exactly(&[json!({"count": 4})]), NONE);
+    check(slices, exactly(&[json!({"allocationMode": "All"})]), "n2(abc)");
+    check(slices, exactly(&[json!({}), selected_by("device.attributes['x.io'].bus == 0")]), "n2(ba)");
+    check(slices, two(json!({"matchAttribute": "x.io/bus"})), "n2(bc)");
+    check(slices, two(json!({"matchAttribute": "x.io/bus", "requests": ["r1"]})), "n2(ab)");
+    check(slices, two(json!({"matchAttribute": "x.io/none"})), NONE);
+    check(slices, two(json!({"distinctAttribute": "x.io/bus"})), "n2(ab)");
+    check(slices, two(json!({"requests": vec!["r0"; 33]})), "more than 32 items");
+
+    let ways = [4, 2, 1].map(|count| device_request("w", json!({"count": count})));
+    check(slices, json!({"requests": [{"name": "r", "firstAvailable": ways}]}), "n2(ab)");
+    check(slices, exactly(&[json!({"deviceClassName": "fpga"})]), "device class fpga does not exist");
+    check(slices, exactly(&[json!({"adminAccess": true})]), "adminAccess is not supported");
+
     let many: Vec<_> = (0..20).map(|n| json!({"name": n.to_string(), "attributes": {"bus": {"int": n / 2}}})).collect();
     let many = &[json!({"devices": many})];
     check(many, exactly(&vec![json!({}); 21]), "claims. no new claims");
@@ -169,6 +178,7 @@ fn requests_and_constraints_are_met_together() {
 fn reads_devices_from_resource_slices() {
     let any = || exactly(&[json!({})]);
     let only = |more: Value| json!({"devices": [merge_patch(&json!({"name": "z"}), &more).unwrap()]});
+
     check(&[json!({"driver": "y.io"})], any(), NONE);
     check(&[json!({"nodeName": null, "allNodes": true})], any(), "n1(a)");
     check(
@@ -177,10 +187,12 @@ fn reads_devices_from_resource_slices() {
         "n3(z)",
     );
     check(&[json!({}), json!({"pool": {"generation": 1}, "devices": [{"name": "z"}]})], any(), "n2(z)");
+
     let half = || json!({"pool": {"resourceSliceCount": 2}});
     check(&[half()], any(), NONE);
     check(&[half(), half()], exactly(&[json!({"allocationMode": "All"})]), "n2(abc)");
     check(&[only(json!({"consumesCounters": [{}]}))], any(), "Devices with consumesCounters are not supported");
+
     let tainted = [only(json!({"taints": [{"key": "k", "effect": "NoSchedule"}]}))];
     check(&tainted, any(), NONE);
     check(&tainted, exactly(&[json!({"tolerations": [{"key": "k"}]})]), "n2(z)");
@@ -188,51 +200,62 @@ fn reads_devices_from_resource_slices() {
 
 #[test]
 fn no_device_is_allocated_twice() {
-    let (mut site, two) = (Fixture::new(&[json!({})]), || exactly(&[json!({"count": 2})]));
-    site.wants("p", two());
-    site.decides(&["n2(ab)"]);
-    let unanswered = site.writes[0].clone();
-    site.scheduler.forget(&Key::new("d", "p"), "p", Duration::from_secs(9999));
-    site.scheduler.reset(&site.view);
-    site.wants("q", two());
-    site.pod("shares", "p");
-    site.decides(&["n2(ab)", NONE]);
-    site.write(&site.writes[0].clone()).unwrap();
-    assert_eq!(skiff_objects::devices::users(&site.write(&unanswered).unwrap()).len(), 2);
+    let mut fixture = Fixture::new(&[json!({})]);
+    let two = || exactly(&[json!({"count": 2})]);
+
+    fixture.wants("p", two());
+    fixture.decides(&["n2(ab)"]);
+    let unanswered = fixture.writes[0].clone();
+
+    fixture.scheduler.forget(&Key::new("d", "p"), "p", Duration::from_secs(9999));
+    fixture.scheduler.reset(&fixture.view);
+    fixture.wants("q", two());
+    fixture.pod("shares", "p");
+    fixture.decides(&["n2(ab)", NONE]);
+    fixture.write(&fixture.writes[0].clone()).unwrap();
+    assert_eq!(skiff_objects::devices::users(&fixture.write(&unanswered).unwrap()).len(), 2);
+
     // A new leader.
-    site.scheduler = Scheduler::default();
-    site.scheduler.reset(&site.view);
-    site.decides(&["n2(ab)", "n2(ab)", NONE]);
+    fixture.scheduler = Scheduler::default();
+    fixture.scheduler.reset(&fixture.view);
+    fixture.decides(&["n2(ab)", "n2(ab)", NONE]);
+
     // The controller has deallocated them.
-    site.wants("p", two());
-    site.decides(&["n2(ab)"]);
-    assert_eq!((site.write(&unanswered), site.writes[0].0.as_str()), (None, "q"));
+    fixture.wants("p", two());
+    fixture.decides(&["n2(ab)"]);
+    assert_eq!((fixture.write(&unanswered), fixture.writes[0].0.as_str()), (None, "q"));
 }
 
 #[test]
 fn unschedulable_pod_releases_its_devices() {
     for is_written in [false, true] {
-        let mut site = Fixture::new(&[json!({}), json!({"nodeName": "n3", "pool": {"name": "q"}})]);
-        site.wants("p", exactly(&[json!({})]));
-        site.decides(&["n2(a)"]);
+        let mut fixture = Fixture::new(&[json!({}), json!({"nodeName": "n3", "pool": {"name": "q"}})]);
+        fixture.wants("p", exactly(&[json!({})]));
+        fixture.decides(&["n2(a)"]);
         if is_written {
-            site.write(&site.writes[0].clone()).unwrap();
+            fixture.write(&fixture.writes[0].clone()).unwrap();
         }
-        site.put("nodes", "n2", node("n2", "4", json!({"unschedulable": true})));
-        site.scheduler.forget(&Key::new("d", "p"), "p", Duration::ZERO);
-        site.decides(&[NONE]);
-        assert!(skiff_objects::devices::users(&site.write(&site.writes[0].clone()).unwrap()).is_empty());
-        site.wants("p", exactly(&[json!({})]));
-        site.decides(&["n3(a)"]);
+
+        fixture.put("nodes", "n2", node("n2", "4", json!({"unschedulable": true})));
+        fixture.scheduler.forget(&Key::new("d", "p"), "p", Duration::ZERO);
+        fixture.decides(&[NONE]);
+        assert!(skiff_objects::devices::users(&fixture.write(&fixture.writes[0].clone()).unwrap()).is_empty());
+
+        fixture.wants("p", exactly(&[json!({})]));
+        fixture.decides(&["n3(a)"]);
     }
 }
 
 #[test]
 fn preempts_on_the_node_with_the_devices() {
-    let mut site = Fixture::new(&[json!({})]);
-    ["n1", "n2", "n3"].into_iter().for_each(|node| site.put("pods", node, pod(node, "4", json!({"nodeName": node}))));
-    site.wants("p", exactly(&[json!({})]));
-    site.decides(&["room on n2"]);
-    site.put("pods", "n2", json!({"status": {"phase": "Failed"}}));
-    site.decides(&["n2(a)"]);
+    let mut fixture = Fixture::new(&[json!({})]);
+    ["n1", "n2", "n3"]
+        .into_iter()
+        .for_each(|node| fixture.put("pods", node, pod(node, "4", json!({"nodeName": node}))));
+
+    fixture.wants("p", exactly(&[json!({})]));
+    fixture.decides(&["room on n2"]);
+
+    fixture.put("pods", "n2", json!({"status": {"phase": "Failed"}}));
+    fixture.decides(&["n2(a)"]);
 }

@@ -12,9 +12,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let view = view(&[node("n1", "1", json!({}))], &[pod("p", "600m", json!({}))]);
-        let mut life = Fixture { view, scheduler: Scheduler::default(), now: Duration::ZERO };
-        life.scheduler.reset(&life.view);
-        life
+        let mut fixture = Fixture { view, scheduler: Scheduler::default(), now: Duration::ZERO };
+        fixture.scheduler.reset(&fixture.view);
+        fixture
     }
 
     fn apply(&mut self, resource: &str, object: Value, gone: bool) -> &mut Self {
@@ -69,155 +69,164 @@ impl Fixture {
 
 #[test]
 fn assumption_holds_until_the_view_contradicts_it() {
-    let check = |what: &str, step: &dyn Fn(&mut Fixture), expect: &str| {
-        let mut life = Fixture::new();
-        assert_eq!(life.place(), "p>n1");
-        step(&mut life);
-        life.pod("next", "600m", json!({}));
-        assert_eq!(life.place(), expect, "{what}");
+    let check = |what: &str, step: &dyn Fn(&mut Fixture), expected: &str| {
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.place(), "p>n1");
+        step(&mut fixture);
+        fixture.pod("next", "600m", json!({}));
+        assert_eq!(fixture.place(), expected, "{what}");
     };
+
     check("not seen yet", &|_| {}, "next!");
     check(
         "seen waiting, with a status",
-        &|l| {
-            l.change("p", "/status/message", json!("m"));
+        &|fixture| {
+            fixture.change("p", "/status/message", json!("m"));
         },
         "next!",
     );
     check(
         "seen bound",
-        &|l| {
-            l.pod("p", "600m", json!({"nodeName": "n1"}));
+        &|fixture| {
+            fixture.pod("p", "600m", json!({"nodeName": "n1"}));
         },
         "next!",
     );
     check(
         "observed as bound before the rejection",
-        &|l| {
-            l.pod("p", "600m", json!({"nodeName": "n1"})).reject_binding("p");
+        &|fixture| {
+            fixture.pod("p", "600m", json!({"nodeName": "n1"})).reject_binding("p");
         },
         "next!",
     );
     check(
         "bound elsewhere",
-        &|l| {
-            l.pod("p", "600m", json!({"nodeName": "n9"}));
+        &|fixture| {
+            fixture.pod("p", "600m", json!({"nodeName": "n9"}));
         },
         "next>n1",
     );
     check(
         "rejected: it waits, and the next pod goes first",
-        &|l| {
-            l.reject_binding("p");
+        &|fixture| {
+            fixture.reject_binding("p");
         },
         "next>n1",
     );
-    check("rejected under an older uid", &|l| l.scheduler.forget(&Key::new("d", "p"), "old", Duration::ZERO), "next!");
+    check(
+        "rejected under an older uid",
+        &|fixture| fixture.scheduler.forget(&Key::new("d", "p"), "old", Duration::ZERO),
+        "next!",
+    );
     check(
         "gone before it was bound",
-        &|l| {
-            l.gone("p");
+        &|fixture| {
+            fixture.gone("p");
         },
         "next>n1",
     );
     check(
         "ending, unbound",
-        &|l| {
-            l.change("p", "/metadata/deletionTimestamp", json!("2020-01-01T00:00:00Z"));
+        &|fixture| {
+            fixture.change("p", "/metadata/deletionTimestamp", json!("2020-01-01T00:00:00Z"));
         },
         "next>n1",
     );
     check(
         "finished",
-        &|l| {
-            l.change("p", "/status/phase", json!("Failed"));
+        &|fixture| {
+            fixture.change("p", "/status/phase", json!("Failed"));
         },
         "next>n1",
     );
     check(
         "resized",
-        &|l| {
-            l.pod("p", "100m", json!({}));
+        &|fixture| {
+            fixture.pod("p", "100m", json!({}));
         },
         "next>n1",
     );
     check(
         "other labels",
-        &|l| {
-            l.change("p", "/metadata/labels", json!({"app": "b"}));
+        &|fixture| {
+            fixture.change("p", "/metadata/labels", json!({"app": "b"}));
         },
         "next!",
     );
     check(
         "recreated",
-        &|l| {
-            l.change("p", "/metadata/uid", json!("2")).gone("p");
+        &|fixture| {
+            fixture.change("p", "/metadata/uid", json!("2")).gone("p");
         },
         "next>n1",
     );
     check(
         "its node is gone",
-        &|l| {
-            l.node_gone("n1");
+        &|fixture| {
+            fixture.node_gone("n1");
         },
         "next!",
     );
     check(
         "its node is recreated",
-        &|l| {
-            l.node_gone("n1").node("n1", "1");
+        &|fixture| {
+            fixture.node_gone("n1").node("n1", "1");
         },
         "next!",
     );
     check(
         "its node is recreated with more capacity",
-        &|l| {
-            l.node_gone("n1").node("n1", "2");
+        &|fixture| {
+            fixture.node_gone("n1").node("n1", "2");
         },
         "next>n1",
     );
-    check("everything is read again", &|l| l.scheduler.reset(&l.view), "next!");
+    check("everything is read again", &|fixture| fixture.scheduler.reset(&fixture.view), "next!");
 }
 
 #[test]
 fn rejected_binding_backs_off_exponentially() {
-    let mut life = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut waited = Vec::new();
-    assert_eq!(life.place(), "p>n1");
+    assert_eq!(fixture.place(), "p>n1");
+
     for _ in 0..5 {
-        life.reject_binding("p");
-        let before = life.now;
-        let due = life.scheduler.next_due().unwrap();
-        assert_eq!(life.place(), "");
-        life.now = due;
-        assert_eq!(life.place(), "p>n1");
+        fixture.reject_binding("p");
+        let before = fixture.now;
+        let due = fixture.scheduler.next_due().unwrap();
+        assert_eq!(fixture.place(), "");
+        fixture.now = due;
+        assert_eq!(fixture.place(), "p>n1");
         waited.push((due - before).as_secs());
     }
+
     assert_eq!(waited, [1, 2, 4, 8, 10]);
 }
 
 #[test]
 fn parked_class_waits_for_a_helpful_change() {
-    let mut life = Fixture::new();
-    life.pod("q", "600m", json!({})).pod("r", "600m", json!({}));
-    assert_eq!(life.place(), "p>n1 q! r!");
-    let check = |life: &mut Fixture, what: &str, expect: &str| {
-        let placed = life.place();
-        assert_eq!((placed.as_str(), what), (expect, what));
+    let mut fixture = Fixture::new();
+    fixture.pod("q", "600m", json!({})).pod("r", "600m", json!({}));
+    assert_eq!(fixture.place(), "p>n1 q! r!");
+
+    let check = |fixture: &mut Fixture, what: &str, expected: &str| {
+        let placed = fixture.place();
+        assert_eq!((placed.as_str(), what), (expected, what));
         // No immediate work remains, so the scheduler sleeps.
-        assert_ne!(life.scheduler.next_due(), Some(Duration::ZERO), "{what}");
+        assert_ne!(fixture.scheduler.next_due(), Some(Duration::ZERO), "{what}");
     };
-    check(&mut life, "reported once", "");
-    life.node("n2", "500m");
-    check(&mut life, "a node that is too small", "");
-    life.pod("s", "600m", json!({}));
-    check(&mut life, "another pod joins the queue and is reported", "s!");
-    life.node("n2", "1");
-    check(&mut life, "capacity grew: one fits, the others get new messages", "q>n2 r! s!");
-    life.gone("p");
-    check(&mut life, "a pod was deleted", "r>n1");
-    life.after(301);
-    check(&mut life, "retried after a long time, with the same message", "");
+
+    check(&mut fixture, "reported once", "");
+    fixture.node("n2", "500m");
+    check(&mut fixture, "a node that is too small", "");
+    fixture.pod("s", "600m", json!({}));
+    check(&mut fixture, "another pod joins the queue and is reported", "s!");
+    fixture.node("n2", "1");
+    check(&mut fixture, "capacity grew: one fits, the others get new messages", "q>n2 r! s!");
+    fixture.gone("p");
+    check(&mut fixture, "a pod was deleted", "r>n1");
+    fixture.after(301);
+    check(&mut fixture, "retried after a long time, with the same message", "");
 }
 
 #[test]
@@ -225,6 +234,7 @@ fn a_budget_ends_a_round_early() {
     let pods: Vec<_> = (0..5).map(|i| pod(&format!("p{i}"), "100m", json!({}))).collect();
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view(&three(), &pods));
+
     let mut rounds = Vec::new();
     while scheduler.next_due() == Some(Duration::ZERO) {
         rounds.push(scheduler.place(Duration::ZERO, 2, &mut || 0).len());
@@ -239,9 +249,11 @@ fn higher_priorities_go_first() {
     pods[2]["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
     pods[0]["metadata"]["creationTimestamp"] = json!("2020-01-02T00:00:00Z");
     pods[1]["metadata"]["creationTimestamp"] = json!("2020-01-03T00:00:00Z");
+
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view(&[node("n1", "2", json!({}))], &pods));
     let placed = scheduler.place(Duration::ZERO, 10, &mut || 0);
+
     let bound = |d: &Decision| match d {
         Decision::Bind { pod, .. } => Some(pod.name.clone()),
         _ => None,
@@ -251,10 +263,11 @@ fn higher_priorities_go_first() {
 
 #[test]
 fn ignores_pods_of_other_schedulers() {
-    let mut life = Fixture::new();
-    life.pod("other", "100m", json!({"schedulerName": "another"}));
-    life.pod("gated", "100m", json!({"schedulingGates": [{"name": "g"}]}));
-    assert_eq!(life.place(), "p>n1");
-    life.pod("gated", "100m", json!({}));
-    assert_eq!(life.place(), "gated>n1");
+    let mut fixture = Fixture::new();
+    fixture.pod("other", "100m", json!({"schedulerName": "another"}));
+    fixture.pod("gated", "100m", json!({"schedulingGates": [{"name": "g"}]}));
+    assert_eq!(fixture.place(), "p>n1");
+
+    fixture.pod("gated", "100m", json!({}));
+    assert_eq!(fixture.place(), "gated>n1");
 }

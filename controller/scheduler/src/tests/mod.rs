@@ -91,12 +91,14 @@ fn siblings_spread_over_the_zones() {
         node
     });
     let pods = |spec: Value| -> Vec<_> { (0..4).map(|i| pod(&format!("p{i}"), "100m", spec.clone())).collect() };
+
     assert_eq!(place(&nodes[..4], &pods(json!({}))), ["n1", "n3", "n2", "n4"]);
     assert_eq!(
         place(&nodes, &pods(json!({}))),
         ["n1", "n3", "n5", "n2"],
         "a node without a zone is as good as an empty one"
     );
+
     let by_host = json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": {"app": "a"}}}]});
     assert_eq!(place(&nodes[..4], &pods(by_host)), ["n1", "n2", "n3", "n4"], "the pod specifies its own constraints");
@@ -104,14 +106,16 @@ fn siblings_spread_over_the_zones() {
 
 #[test]
 fn prefers_node_that_has_the_image() {
-    let check = |image: &str, megabytes: i64, expect: [&str; 2]| {
+    let check = |image: &str, megabytes: i64, expected: [&str; 2]| {
         let mut nodes = three();
         nodes[2]["status"]["images"] =
             json!([{"names": ["docker.io/library/nginx:latest"], "sizeBytes": megabytes << 20}]);
         let pods = ["p", "q"].map(|name| alone(name, "0", json!({"containers": [{"name": "c", "image": image}]})));
-        assert_eq!(place(&nodes, &pods), expect, "{image} of {megabytes} MB");
-        assert_eq!(place(&nodes, &pods[..1]), expect[..1], "{image} of {megabytes} MB, without an equal");
+
+        assert_eq!(place(&nodes, &pods), expected, "{image} of {megabytes} MB");
+        assert_eq!(place(&nodes, &pods[..1]), expected[..1], "{image} of {megabytes} MB, without an equal");
     };
+
     check("nginx", 70, ["n3", "n1"]);
     check("docker.io/nginx:latest", 70, ["n3", "n1"]);
     check("nginx:1", 70, ["n1", "n2"]);
@@ -122,12 +126,13 @@ fn prefers_node_that_has_the_image() {
 #[test]
 fn strategies_match_the_documented_diagrams() {
     let nodes = ["n1", "n2", "n3", "n4"].map(|name| node(name, "8", json!({})));
-    let there = [("n1", "4"), ("n2", "2"), ("n3", "6"), ("n4", "1")];
-    let there = there.map(|(node, cpu)| alone(&format!("on-{node}"), cpu, json!({"nodeName": node})));
+    let running = [("n1", "4"), ("n2", "2"), ("n3", "6"), ("n4", "1")];
+    let running = running.map(|(node, cpu)| alone(&format!("on-{node}"), cpu, json!({"nodeName": node})));
     let row = |scheduler: &str| {
         let new = (1..=5).map(|i| alone(&format!("p{i}"), "1", json!({"schedulerName": scheduler})));
-        place(&nodes, &there.iter().cloned().chain(new).collect::<Vec<_>>()).join(" ")
+        place(&nodes, &running.iter().cloned().chain(new).collect::<Vec<_>>()).join(" ")
     };
+
     assert_eq!(row(DEFAULT), "n4 n2 n4 n2 n4");
     assert_eq!(row(ROUND_ROBIN), "n1 n2 n3 n4 n1");
 }
@@ -143,6 +148,7 @@ fn alone(name: &str, cpu: &str, spec: Value) -> Value {
 fn round_robin_cycles_and_random_follows_the_generator() {
     let robin: Vec<_> = (0..4).map(|i| pod(&format!("p{i}"), "1", json!({"schedulerName": ROUND_ROBIN}))).collect();
     assert_eq!(place(&three(), &robin), ["n1", "n2", "n3", "n1"]);
+
     let random: Vec<_> = (0..2).map(|i| pod(&format!("p{i}"), "1", json!({"schedulerName": RANDOM}))).collect();
     assert_eq!(place(&three(), &random), ["n2", "n2"]);
 }
@@ -155,6 +161,7 @@ fn unschedulable_pod_gets_reasons() {
         node("n3", "4", json!({"taints": [{"key": "k", "effect": "NoSchedule"}]})),
     ];
     let busy = pod("busy", "900m", json!({"nodeName": "n1"}));
+
     let message = &place(&nodes, &[busy, pod("p", "500m", json!({}))])[0];
     assert_eq!(
         message,
@@ -167,15 +174,18 @@ fn unschedulable_pod_gets_reasons() {
 #[test]
 fn labels_taints_and_ports_decide() {
     let check =
-        |spec: Value, expect: &str| assert_eq!(place(&three(), &[pod("p", "1", spec.clone())]), [expect], "{spec}");
+        |spec: Value, expected: &str| assert_eq!(place(&three(), &[pod("p", "1", spec.clone())]), [expected], "{spec}");
     check(json!({"nodeSelector": {"kubernetes.io/hostname": "n2"}}), "n2");
+
     let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
         {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["n1", "n2"]}]}]}}});
     check(json!({"affinity": affinity}), "n3");
+
     let anti = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"}]}}});
-    let there = ["n1", "n2"].map(|n| pod(n, "1", json!({"nodeName": n})));
-    assert_eq!(place(&three(), &[there[0].clone(), there[1].clone(), pod("p", "1", anti)]), ["n3"]);
+    let running = ["n1", "n2"].map(|n| pod(n, "1", json!({"nodeName": n})));
+    assert_eq!(place(&three(), &[running[0].clone(), running[1].clone(), pod("p", "1", anti)]), ["n3"]);
+
     let port = |name: &str| {
         pod(name, "1", json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]}))
     };
@@ -191,24 +201,28 @@ fn pods_in_one_round_respect_anti_affinity_and_spread() {
     let anti = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"}]}}});
     let four: Vec<_> = (0..4).map(|i| pod(&format!("p{i}"), "100m", anti.clone())).collect();
+
     let placed = place(&three(), &four);
     assert_eq!(placed[..3], ["n1", "n2", "n3"]);
     assert!(placed[3].contains("3 node(s) didn't match pod anti-affinity rules"), "{}", placed[3]);
 
-    let check = |what: &str, constraint: Value, count: usize, expect: usize| {
+    let check = |what: &str, constraint: Value, count: usize, expected: usize| {
         let mut spread = json!({"topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "maxSkew": 1,
             "labelSelector": {"matchLabels": {"app": "a"}}});
         constraint.as_object().unwrap().iter().for_each(|(k, v)| spread[k] = v.clone());
+
         let zones = [("n1", "a"), ("n2", "b")].map(|(name, zone)| {
             let mut node = node(name, "4", json!({}));
             node["metadata"]["labels"]["zone"] = zone.into();
             node
         });
+
         let spec = json!({"topologySpreadConstraints": [spread]});
         let pods: Vec<_> = (0..count).map(|i| pod(&format!("p{i}"), "100m", spec.clone())).collect();
         let placed = place(&zones, &pods);
-        assert_eq!(placed.iter().filter(|p| p.len() == 2).count(), expect, "{what}: {placed:?}");
+        assert_eq!(placed.iter().filter(|p| p.len() == 2).count(), expected, "{what}: {placed:?}");
     };
+
     check("two zones, any number", json!({}), 5, 5);
     check("a third zone is wanted and is not there", json!({"minDomains": 3}), 4, 2);
     check("two are wanted, two are there", json!({"minDomains": 2}), 4, 4);
@@ -223,6 +237,7 @@ fn panic_for_one_pod_blocks_no_other() {
     let pods = [pod("a", "1", json!({"schedulerName": RANDOM})), pod("b", "1", json!({}))];
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view(&three(), &pods));
+
     let decisions = scheduler.place(Duration::ZERO, usize::MAX, &mut || panic!("no numbers today"));
     assert!(matches!(&decisions[0], Decision::Failed { uid, .. } if uid == "a"), "{decisions:?}");
     assert!(matches!(&decisions[1], Decision::Bind { uid, .. } if uid == "b"), "{decisions:?}");

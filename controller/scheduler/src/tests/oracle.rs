@@ -25,10 +25,12 @@ pub fn check(scheduler: &Scheduler, class: &Class, chosen: Option<NodeId>) {
         .map(|(id, _)| id)
         .filter(|id| state.pinned_node(class).is_none_or(|home| home == *id))
         .collect();
+
     assert_eq!(chosen.is_some(), !fitting.is_empty(), "somewhere is where it fits");
     if let Some(chosen) = chosen {
         assert!(fitting.contains(&chosen), "it does not fit on {}: {:?}", state.nodes.slab[chosen].name, class.facts);
     }
+
     if class.facts.strategy == Strategy::Best && state.pinned_node(class).is_none() {
         let all =
             state.nodes.iter().filter_map(|(id, n)| Some((choice::evaluate(state, class, id, n, Part::All)?, id)));
@@ -101,6 +103,7 @@ impl<'a> World<'a> {
                     *counts.entry(label(p.node, &constraint.key).unwrap()).or_default() += 1;
                 }
             }
+
             let missing = (counts.len() as i64) < constraint.min_domains;
             let fewest = if missing { 0 } else { counts.values().copied().min().unwrap_or(0) };
             counts.get(value).copied().unwrap_or(0) + i64::from(seen(facts)) - fewest <= constraint.max_skew

@@ -28,6 +28,7 @@ impl Sim {
         let text = object.as_ref().map(Value::to_string);
         let resource_of = Resource::new("", "v1", resource);
         self.changes.push(self.view.apply(&resource_of, key, text.as_deref().map(str::as_bytes)).unwrap());
+
         let table = match resource {
             "pods" => &mut self.pods,
             "nodes" => &mut self.nodes,
@@ -48,6 +49,7 @@ impl Sim {
             }
             return;
         }
+
         let mut node = node(&name, self.random.choose(&["1", "2", "4"]), json!({}));
         node["status"]["allocatable"]["pods"] = json!(self.random.choose(&["4", "8", "110"]));
         for (label, values) in [("zone", ["a", "b", "c"]), ("rack", ["1", "2", "3"])] {
@@ -60,6 +62,7 @@ impl Sim {
             node["spec"]["taints"] = json!([{"key": "t", "effect": effect}]);
         }
         node["spec"]["unschedulable"] = json!(self.random.one_in(10));
+
         self.set("nodes", &key, Some(node));
     }
 
@@ -111,6 +114,7 @@ impl Sim {
         pod["metadata"]["namespace"] = json!(key.namespace);
         pod["metadata"]["labels"] = json!({"app": app, "rev": self.random.choose(&["1", "2"])});
         pod["metadata"]["ownerReferences"][0]["uid"] = json!(app);
+
         let (spec, required, preferred) = (
             &mut pod["spec"],
             "requiredDuringSchedulingIgnoredDuringExecution",
@@ -138,6 +142,7 @@ impl Sim {
             }
             _ => {}
         }
+
         if self.random.one_in(10) {
             spec["schedulerName"] = json!(self.random.choose(&[ROUND_ROBIN, RANDOM, "another"]));
         }
@@ -156,6 +161,7 @@ impl Sim {
             }
             return self.set("pods", &key, Some(pod));
         };
+
         match self.random.index(7) {
             0 | 1 => return self.set("pods", &key, None),
             2 => pod["metadata"]["labels"]["app"] = json!(self.random.choose(&["a", "b", "c"])),
@@ -203,6 +209,7 @@ impl Sim {
         }
         let at = self.random.index(self.bindings.len());
         let (key, uid, node) = self.bindings.swap_remove(at);
+
         let waiting = self.pods.get(&key).filter(|p| {
             p["metadata"]["uid"] == uid
                 && p["spec"]["nodeName"].is_null()
@@ -234,9 +241,15 @@ impl Sim {
         let mut fresh = Scheduler::default();
         fresh.reset(&self.view);
         fresh.assume_as(&self.scheduler);
-        let (kept, built) = (self.scheduler.snapshot(), fresh.snapshot());
-        for (key, value) in kept.iter().chain(&built) {
-            assert_eq!(kept.get(key), built.get(key), "{what}: incremental and rebuilt state differ: {key} ({value})");
+        let incremental = self.scheduler.snapshot();
+        let rebuilt = fresh.snapshot();
+
+        for (key, value) in incremental.iter().chain(&rebuilt) {
+            assert_eq!(
+                incremental.get(key),
+                rebuilt.get(key),
+                "{what}: incremental and rebuilt state differ: {key} ({value})"
+            );
         }
     }
 }
@@ -254,6 +267,7 @@ fn run(seed: u64, steps: usize) -> usize {
         created: 0,
         placed: 0,
     };
+
     for step in 0..steps {
         match sim.random.index(20) {
             0..2 => sim.change_node(),
@@ -268,6 +282,7 @@ fn run(seed: u64, steps: usize) -> usize {
             sim.compare(&format!("SKIFF_SEED={seed}, step {step}"));
         }
     }
+
     sim.placed
 }
 
@@ -278,6 +293,7 @@ fn incremental_state_equals_rebuilt_state() {
         Some(seed) => seed..seed + 1,
         None => 0..number("SKIFF_SEQUENCES").unwrap_or(24),
     };
+
     let wanted = seeds.end - seeds.start;
     let placed: usize = seeds.map(|seed| run(seed, 250)).sum();
     assert!(placed as u64 > 20 * wanted, "{placed} decisions are too few to be meaningful");

@@ -9,7 +9,7 @@ pub type Snapshot = BTreeMap<String, String>;
 
 impl Scheduler {
     pub fn snapshot(&self) -> Snapshot {
-        let mut all = Snapshot::new();
+        let mut snapshot = Snapshot::new();
         let state = &self.state;
         for (_, node) in state.nodes.slab.iter() {
             let here: BTreeSet<_> =
@@ -25,7 +25,7 @@ impl Scheduler {
                 })
                 .collect();
             let sums = (&node.requested, node.pods, &node.ports, &node.facts, node.allocatable.clone(), node.pods_max);
-            all.insert(
+            snapshot.insert(
                 format!("node {}", node.name),
                 format!(
                     "{sums:?} {here:?} {siblings:?} {} {:?}",
@@ -34,8 +34,10 @@ impl Scheduler {
                 ),
             );
         }
+
         let order: Vec<_> = state.nodes.iter().map(|(_, n)| (n.name.clone(), n.rank)).collect();
-        all.insert("order".into(), format!("{order:?}"));
+        snapshot.insert("order".into(), format!("{order:?}"));
+
         for (_, counter) in state.topology.counters.iter() {
             let domains = state.topology.key_of(counter);
             let named = |map: &mut dyn Iterator<Item = (usize, u32)>| -> BTreeMap<String, u32> {
@@ -46,16 +48,18 @@ impl Scheduler {
             let (nodes, by_pods) = counter.domains.parts();
             let nodes = named(&mut nodes.iter().map(|(d, n)| (d.index(), *n)));
             let rest = (counts, nodes, by_pods, counter.total, counter.users);
-            all.insert(format!("counter {:?}", counter.query), format!("{rest:?}"));
+            snapshot.insert(format!("counter {:?}", counter.query), format!("{rest:?}"));
         }
+
         for (_, class) in state.classes.iter() {
-            let ask = |ids: &mut dyn Iterator<Item = CounterId>| -> BTreeSet<String> {
+            let queries = |ids: &mut dyn Iterator<Item = CounterId>| -> BTreeSet<String> {
                 ids.map(|id| format!("{:?}", state.topology.counters[id].query)).collect()
             };
             let links = class.links.parts();
-            let parts = links.map(|list| ask(&mut list.into_iter()));
-            all.insert(format!("class {:?}", class.facts), format!("{} {parts:?}", class.members));
+            let parts = links.map(|list| queries(&mut list.into_iter()));
+            snapshot.insert(format!("class {:?}", class.facts), format!("{} {parts:?}", class.members));
         }
+
         for (_, pod) in self.pods.iter() {
             let place = match pod.state {
                 PodState::Waiting | PodState::Backoff(_) => "waits".to_owned(),
@@ -63,17 +67,23 @@ impl Scheduler {
                 PodState::Reserved { node, .. } => format!("has room on {}", state.nodes.slab[node].name),
                 PodState::Bound { node, ending } => format!("on {}, ending: {ending}", state.nodes.slab[node].name),
             };
-            all.insert(format!("pod {} {}", pod.key, pod.uid), format!("{place} {:?}", state.classes[pod.class].facts));
+            snapshot.insert(
+                format!("pod {} {}", pod.key, pod.uid),
+                format!("{place} {:?}", state.classes[pod.class].facts),
+            );
         }
+
         let later =
             self.pods.iter().filter(|(_, p)| matches!(p.state, PodState::Backoff(_))).map(|(_, p)| p.key.to_string());
-        all.insert(
+        snapshot.insert(
             "queue".into(),
             format!("{:?}", self.queue.names().into_iter().chain(later).collect::<BTreeSet<_>>()),
         );
+
         let numbers = (state.owners.len(), state.classes.len(), state.topology.counters.len(), state.nodes.slab.len());
-        all.insert("numbers".into(), format!("{numbers:?} {:?}", state.namespaces.iter().collect::<BTreeMap<_, _>>()));
-        all
+        snapshot
+            .insert("numbers".into(), format!("{numbers:?} {:?}", state.namespaces.iter().collect::<BTreeMap<_, _>>()));
+        snapshot
     }
 
     /// Copies another scheduler's assumed placements.

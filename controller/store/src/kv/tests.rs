@@ -26,6 +26,7 @@ fn reads_see_the_requested_revision() {
     let one = put(&mut kv, "a", "1");
     let two = put(&mut kv, "a", "2");
     let gone = delete(&mut kv, "a");
+
     assert_eq!((one, two, gone), (2, 3, 4));
     assert_eq!(get(&kv, "a", one).unwrap().as_deref(), Some("1"));
     assert_eq!(get(&kv, "a", two).unwrap().as_deref(), Some("2"));
@@ -40,11 +41,13 @@ fn compaction_preserves_later_revisions() {
     let at = put(&mut kv, "b", "1");
     put(&mut kv, "a", "2");
     delete(&mut kv, "b");
+
     kv.compact(at).unwrap();
     assert_eq!(get(&kv, "a", at).unwrap().as_deref(), Some("1"));
     assert!(matches!(get(&kv, "a", at - 1), Err(Error::Compacted { .. })));
     assert!(kv.changes_from(at).is_none());
     assert_eq!(kv.changes_from(at + 1).unwrap().count(), 2);
+
     kv.compact(kv.revision()).unwrap();
     while kv.sweep(1) {}
     assert_eq!(kv.key_count(), 1, "a deleted key leaves nothing behind");
@@ -55,17 +58,21 @@ fn compaction_preserves_later_revisions() {
 fn transactions_are_atomic() {
     let mut kv = Kv::new();
     let revision = put(&mut kv, "a", "1");
+
     let twice = Txn { success: vec![Op::put("x", "1"), Op::put("x", "2")], ..Default::default() };
     assert!(matches!(kv.txn(&twice), Err(Error::DuplicateKey(_))));
     assert_eq!(kv.revision(), revision);
+
     let swap = |expected| Txn {
         compare: vec![Compare::mod_revision("a", expected)],
         success: vec![Op::put("a", "2")],
         failure: vec![Op::get("a")],
         fence: None,
     };
+
     let (lost, _) = kv.txn(&swap(revision + 7)).unwrap();
     assert!(!lost.succeeded && lost.revision == revision);
+
     let (won, events) = kv.txn(&swap(revision)).unwrap();
     assert!(won.succeeded && won.revision == revision + 1);
     assert_eq!(events[0].prev.as_ref().unwrap().value, "1");
@@ -79,18 +86,20 @@ fn a_restored_store_is_the_same_store() {
     }
     delete(&mut kv, "k3");
     kv.compact(20).unwrap();
+
     let (pairs, _) = kv.chunk_after(None, usize::MAX, kv.revision());
-    let back = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs.iter().map(|p| (**p).clone()));
-    assert_eq!(hash(&back), hash(&kv));
-    assert_eq!(back.changes_from(21).unwrap().count(), kv.changes_from(21).unwrap().count());
+    let restored = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs.iter().map(|p| (**p).clone()));
+    assert_eq!(hash(&restored), hash(&kv));
+    assert_eq!(restored.changes_from(21).unwrap().count(), kv.changes_from(21).unwrap().count());
+
     let before = hash(&kv);
     while kv.sweep(3) {}
     assert_eq!(hash(&kv), before, "how far a replica has swept does not show");
-    assert_eq!(back.size(), kv.size(), "unswept records are not copied");
+    assert_eq!(restored.size(), kv.size(), "unswept records are not copied");
 }
 
 #[test]
-fn prefix_ranges() {
+fn prefix_range_contains_only_keys_with_the_prefix() {
     let check = |prefix: &[u8], key: &[u8], inside: bool| {
         assert_eq!(KeyRange::prefix(prefix.to_vec()).contains(key), inside, "{prefix:?} {key:?}");
     };
@@ -109,18 +118,20 @@ fn hash(kv: &Kv) -> u32 {
 }
 
 #[test]
-fn ranges_with_every_option() {
+fn range_requests_honour_every_option() {
     let mut kv = Kv::new();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "9"), ("d", "0")] {
         put(&mut kv, key, value);
     }
+
     // Created at 2, 3, 4, 6; changed at 2, 5, 4, 6.
     let all = || RangeRequest { range: KeyRange::prefix(""), ..Default::default() };
-    let check = |request: RangeRequest, expect: &str, more: bool, count: usize| {
+    let check = |request: RangeRequest, expected: &str, more: bool, count: usize| {
         let found = kv.range(&request).unwrap();
         let keys: String = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
-        assert_eq!((keys.as_str(), found.more, found.count), (expect, more, count), "{request:?}");
+        assert_eq!((keys.as_str(), found.more, found.count), (expected, more, count), "{request:?}");
     };
+
     check(all(), "abcd", false, 4);
     check(RangeRequest { limit: 2, ..all() }, "ab", true, 4);
     check(RangeRequest { limit: 4, ..all() }, "abcd", false, 4);
@@ -139,24 +150,28 @@ fn ranges_with_every_option() {
 }
 
 #[test]
-fn comparisons_of_every_target() {
+fn comparisons_work_on_every_target() {
     let mut kv = Kv::new();
     put(&mut kv, "k1", "m");
     put(&mut kv, "k2", "x");
+
     use CompareOp::*;
     use CompareTarget::*;
-    let check = |range: KeyRange, op, target, expect: bool| {
+    let check = |range: KeyRange, op, target, expected: bool| {
         let compare = Compare { range, op, target };
-        assert_eq!(kv.holds(&compare), expect, "{compare:?}");
+        assert_eq!(kv.holds(&compare), expected, "{compare:?}");
     };
-    let (one, none, both) = (|| KeyRange::key("k1"), || KeyRange::key("no"), || KeyRange::prefix("k"));
-    check(one(), Equal, Version(1), true);
-    check(one(), Greater, CreateRevision(1), true);
-    check(one(), Less, ModRevision(2), false);
-    check(one(), NotEqual, Value("m".into()), false);
-    check(one(), Equal, Lease(0), true);
-    check(none(), Equal, CreateRevision(0), true);
-    check(none(), NotEqual, Value("m".into()), false);
+
+    let existing = || KeyRange::key("k1");
+    let missing = || KeyRange::key("no");
+    let both = || KeyRange::prefix("k");
+    check(existing(), Equal, Version(1), true);
+    check(existing(), Greater, CreateRevision(1), true);
+    check(existing(), Less, ModRevision(2), false);
+    check(existing(), NotEqual, Value("m".into()), false);
+    check(existing(), Equal, Lease(0), true);
+    check(missing(), Equal, CreateRevision(0), true);
+    check(missing(), NotEqual, Value("m".into()), false);
     check(both(), Greater, Value("l".into()), true);
     check(both(), Greater, Value("m".into()), false);
     check(KeyRange::prefix("no"), Equal, ModRevision(0), true);
@@ -172,6 +187,7 @@ fn nested_comparisons_see_the_state_before_the_first_write() {
         fence: None,
     };
     let txn = Txn { success: vec![Op::put("a", "1"), Op::Txn(Box::new(nested))], ..Default::default() };
+
     let (response, events) = kv.txn(&txn).unwrap();
     assert_eq!(events.len(), 2);
     let OpResponse::Txn(inner) = &response.responses[1] else { panic!("{response:?}") };
@@ -186,10 +202,12 @@ fn revoking_a_lease_deletes_its_keys() {
     let leased = |key: &str, lease| {
         Txn::of(Op::Put(Put { key: key.to_owned().into(), value: "v".into(), lease, ..Default::default() }))
     };
+
     assert!(matches!(kv.txn(&leased("a", 7)), Err(Error::LeaseNotFound(7))));
     kv.grant(Lease { id: 7, ttl_s: 10 }).unwrap();
     kv.grant(Lease { id: 8, ttl_s: 20 }).unwrap();
     assert!(matches!(kv.grant(Lease { id: 7, ttl_s: 10 }), Err(Error::LeaseExists(7))));
+
     for key in ["a", "b", "c", "d"] {
         kv.txn(&leased(key, 7)).unwrap();
     }
@@ -198,11 +216,14 @@ fn revoking_a_lease_deletes_its_keys() {
     delete(&mut kv, "d");
     let keep = Put { key: "a".into(), value: "w".into(), ignore_lease: true, ..Default::default() };
     kv.txn(&Txn::of(Op::Put(keep))).unwrap();
+
     assert_eq!(kv.lease_keys(7), ["a"]);
     assert_eq!(kv.lease_keys(8), ["b"]);
+
     let (pairs, _) = kv.chunk_after(None, usize::MAX, kv.revision());
-    let back = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs.iter().map(|p| (**p).clone()));
-    assert_eq!((back.lease_keys(7), back.lease_keys(8)), (kv.lease_keys(7), kv.lease_keys(8)));
+    let restored = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs.iter().map(|p| (**p).clone()));
+    assert_eq!((restored.lease_keys(7), restored.lease_keys(8)), (kv.lease_keys(7), kv.lease_keys(8)));
+
     let before = kv.revision();
     let events = kv.revoke(7).unwrap();
     assert_eq!((events.len(), events[0].kind, kv.revision()), (1, EventKind::Delete, before + 1));
@@ -232,9 +253,10 @@ impl Model {
             let found = kv.range(&RangeRequest { range: all.clone(), revision, ..Default::default() }).unwrap();
             assert_eq!(found.kvs, self.read(revision), "at {revision}");
         }
+
         let changes: Vec<_> = kv.changes_from(self.compacted + 1).unwrap().map(|change| change.event()).collect();
-        let expect = self.versions.iter().filter(|v| v.mod_revision > self.compacted);
-        assert!(changes.iter().map(|event| &*event.kv).eq(expect));
+        let expected = self.versions.iter().filter(|v| v.mod_revision > self.compacted);
+        assert!(changes.iter().map(|event| &*event.kv).eq(expected));
         for event in changes {
             let before = self.read(event.kv.mod_revision - 1).into_iter().find(|kv| kv.key == event.kv.key);
             assert_eq!(event.prev.as_deref(), before.as_ref());
@@ -246,8 +268,9 @@ impl Model {
 #[test]
 fn relocation_and_freeing_do_not_affect_reads() {
     let mut kv = Kv { index: Index::with_leaf_keys(4), blocks: Blocks::with_block_bytes(400), ..Kv::new() };
-    let mut plain = Model::default();
+    let mut model = Model::default();
     let mut random = skiff_test_support::Random::new(7);
+
     for _ in 0..120 {
         for _ in 0..random.below(20) {
             let key = Bytes::from(format!("k{:02}", random.below(40)));
@@ -257,30 +280,34 @@ fn relocation_and_freeing_do_not_affect_reads() {
                 _ => Op::put(key, value),
             };
             let (_, events) = kv.txn(&Txn::of(op)).unwrap();
-            plain.versions.extend(events.iter().map(|event| (*event.kv).clone()));
+            model.versions.extend(events.iter().map(|event| (*event.kv).clone()));
         }
-        if random.below(3) == 0 && kv.revision() > plain.compacted + 5 {
-            plain.compacted = kv.revision() - random.below(5);
-            kv.compact(plain.compacted).unwrap();
+
+        if random.below(3) == 0 && kv.revision() > model.compacted + 5 {
+            model.compacted = kv.revision() - random.below(5);
+            kv.compact(model.compacted).unwrap();
         }
         for _ in 0..random.below(4) {
             kv.sweep(3);
         }
-        plain.check(&kv);
+
+        model.check(&kv);
         if random.below(20) == 0 {
             let (pairs, _) = kv.chunk_after(None, usize::MAX, kv.revision());
             let pairs = pairs.iter().map(|pair| (**pair).clone());
-            let back = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs);
-            plain.check(&back);
+            let restored = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs);
+            model.check(&restored);
             while kv.sweep(100) {}
-            assert_eq!((back.size(), back.history_size()), (kv.size(), kv.history_size()));
+            assert_eq!((restored.size(), restored.history_size()), (kv.size(), kv.history_size()));
         }
     }
+
     put(&mut kv, "last", "v");
     kv.compact(kv.revision()).unwrap();
     while kv.sweep(100) {}
     assert_eq!(kv.size(), plain_size(&kv));
     assert_eq!(kv.history_size(), 0);
+
     kv.txn(&Txn::of(Op::delete_range(KeyRange::prefix("")))).unwrap();
     kv.compact(kv.revision()).unwrap();
     while kv.sweep(100) {}

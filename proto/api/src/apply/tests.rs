@@ -38,13 +38,17 @@ fn owners(object: &Value) -> Value {
 #[test]
 fn leaving_a_field_out_removes_it() {
     let (kind, schema) = config_map();
-    let one = apply(&kind, schema, None, &data(json!({"a": "1", "b": "1"})), "one", false, "", at(0)).expect("applied");
-    assert_eq!(owners(&one), json!({"one/Apply": {"f:data": {"f:a": {}, "f:b": {}}}}));
-    let two = apply(&kind, schema, Some(&one), &data(json!({"b": "1"})), "two", false, "", at(1)).expect("same value");
-    let three = apply(&kind, schema, Some(&two), &data(json!({})), "one", false, "", at(2)).expect("let go");
-    assert_eq!(three["data"], json!({"b": "1"}), "the other manager keeps its field");
-    let four = apply(&kind, schema, Some(&three), &data(json!({})), "two", false, "", at(3)).expect("let go");
-    assert!(four.get("data").is_none_or(|d| d == &json!({})), "{four}");
+    let first =
+        apply(&kind, schema, None, &data(json!({"a": "1", "b": "1"})), "one", false, "", at(0)).expect("applied");
+    assert_eq!(owners(&first), json!({"one/Apply": {"f:data": {"f:a": {}, "f:b": {}}}}));
+
+    let shared =
+        apply(&kind, schema, Some(&first), &data(json!({"b": "1"})), "two", false, "", at(1)).expect("same value");
+    let released = apply(&kind, schema, Some(&shared), &data(json!({})), "one", false, "", at(2)).expect("let go");
+    assert_eq!(released["data"], json!({"b": "1"}), "the other manager keeps its field");
+
+    let emptied = apply(&kind, schema, Some(&released), &data(json!({})), "two", false, "", at(3)).expect("let go");
+    assert!(emptied.get("data").is_none_or(|d| d == &json!({})), "{emptied}");
 }
 
 #[test]
@@ -54,17 +58,21 @@ fn conflicts_are_reported_and_can_be_forced() {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {"replicas": replicas,
             "template": {"spec": {"containers": [{"name": "c", "image": "x"}]}}}})
     };
-    let one = apply(&kind, schema, None, &config(1), "one", false, "", at(0)).expect("applied");
-    let mut edited = one.clone();
+    let applied = apply(&kind, schema, None, &config(1), "one", false, "", at(0)).expect("applied");
+
+    let mut edited = applied.clone();
     edited["spec"]["replicas"] = json!(5);
-    track_update(&kind, Some(&one), &mut edited, "hand", Operation::Update, "", at(1));
+    track_update(&kind, Some(&applied), &mut edited, "hand", Operation::Update, "", at(1));
     assert_eq!(owners(&edited)["hand/Update"], json!({"f:spec": {"f:replicas": {}}}));
-    let refused = apply(&kind, schema, Some(&edited), &config(1), "one", false, "", at(2)).expect_err("a conflict");
-    assert_eq!(refused.code(), 409);
-    assert_eq!(refused.message, "Apply failed with 1 conflict: conflict with \"hand\" using apps/v1: .spec.replicas");
+
+    let rejected = apply(&kind, schema, Some(&edited), &config(1), "one", false, "", at(2)).expect_err("a conflict");
+    assert_eq!(rejected.code(), 409);
+    assert_eq!(rejected.message, "Apply failed with 1 conflict: conflict with \"hand\" using apps/v1: .spec.replicas");
+
     let forced = apply(&kind, schema, Some(&edited), &config(1), "one", true, "", at(3)).expect("forced");
     assert_eq!(forced["spec"]["replicas"], 1);
     assert_eq!(owners(&forced).get("hand/Update"), None);
+
     let left_out = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});
     let gone = apply(&kind, schema, Some(&forced), &left_out, "one", false, "", at(4)).expect("let go");
     assert!(gone.pointer("/spec/template").is_none(), "{gone}");
@@ -74,15 +82,17 @@ fn conflicts_are_reported_and_can_be_forced() {
 fn rejects_configuration_that_violates_schema() {
     let (kind, schema) = config_map();
     let check = |config: Value, message: &str| {
-        let refused = apply(&kind, schema, None, &config, "one", false, "", at(0)).expect_err("refused");
-        assert_eq!(refused.message, message);
+        let rejected = apply(&kind, schema, None, &config, "one", false, "", at(0)).expect_err("refused");
+        assert_eq!(rejected.message, message);
     };
+
     let mut unknown = data(json!({}));
     unknown["nothing"] = json!(1);
     check(
         unknown,
         "failed to create typed patch object (/m; /v1, Kind=ConfigMap): .nothing: field not declared in schema",
     );
+
     let mut managed = data(json!({}));
     managed["metadata"]["managedFields"] = json!([]);
     check(managed, "metadata.managedFields must be nil");
@@ -94,12 +104,14 @@ fn ordinary_writes_own_what_they_change() {
     let mut created = data(json!({"a": "1", "b": "1"}));
     track_update(&kind, None, &mut created, "creator", Operation::Update, "", at(0));
     assert_eq!(owners(&created), json!({"creator/Update": {"f:data": {".": {}, "f:a": {}, "f:b": {}}}}));
+
     let mut put = data(json!({"a": "2", "c": "1"}));
     track_update(&kind, Some(&created), &mut put, "putter", Operation::Update, "", at(1));
     assert_eq!(
         owners(&put),
         json!({"creator/Update": {"f:data": {}}, "putter/Update": {"f:data": {"f:a": {}, "f:c": {}}}})
     );
+
     let mut reset = data(json!({"a": "2"}));
     reset["metadata"]["managedFields"] = json!([{}]);
     track_update(&kind, Some(&put), &mut reset, "x", Operation::Update, "", at(2));
@@ -112,8 +124,10 @@ fn kubectl_takes_over_client_side_apply() {
     let mut created = data(json!({"a": "1", "b": "1"}));
     meta::set_annotation(&mut created, LAST_APPLIED, &format!("{}\n", data(json!({"a": "1", "b": "1"}))));
     track_update(&kind, None, &mut created, "kubectl-client-side-apply", Operation::Update, "", at(0));
-    let refused = apply(&kind, schema, Some(&created), &data(json!({"a": "2"})), "other", false, "", at(1));
-    assert!(refused.is_err());
+
+    let rejected = apply(&kind, schema, Some(&created), &data(json!({"a": "2"})), "other", false, "", at(1));
+    assert!(rejected.is_err());
+
     let taken = apply(&kind, schema, Some(&created), &data(json!({"a": "2"})), "kubectl", false, "", at(1))
         .expect("taken over");
     assert_eq!(taken["data"], json!({"a": "2", "b": "1"}));
@@ -130,6 +144,7 @@ fn creates_of_similar_objects_own_their_own_fields() {
         track_update(&kind, None, &mut pod, "m", Operation::Update, "", Timestamp::UNIX_EPOCH);
         pod["metadata"]["managedFields"][0]["fieldsV1"].to_string()
     };
+
     let first = owned(json!({"a": "1"}), json!({"name": "web", "image": "i"}));
     let expected = r#"{"f:metadata":{"f:labels":{".":{},"f:a":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"web\"}":{".":{},"f:image":{},"f:name":{}}}}}"#;
     assert_eq!(first, expected);

@@ -86,7 +86,7 @@ fn provides_kubernetes_functions() {
 /// The expected messages come from the reference server and cel-go.
 #[test]
 fn errors_match_upstream_messages() {
-    let check = |text: &str, expect: &str| assert_eq!(evaluate(text), Err(expect.into()), "{text}");
+    let check = |text: &str, expected: &str| assert_eq!(evaluate(text), Err(expected.into()), "{text}");
     check("self.none == 1", "no such key: none");
     check("self.n / 0 == 1", "division by zero");
     check("self.list[7] == 1", "index out of bounds: 7");
@@ -108,8 +108,10 @@ fn cost_limit_stops_expensive_expressions() {
     };
     let loops = "self.list.all(a, self.list.all(b, self.list.all(c, self.list.all(d, a + b + c + d > 0))))";
     let evaluate = |text: &str, n: usize| Program::compile(text, &["self"]).unwrap().run(&large(n));
+
     assert_eq!(evaluate(loops, 5), Ok(EvalResult::Bool(true)));
     assert_eq!(evaluate("self.list.all(a, self.list.exists_one(b, b == a) || true)", 300), Ok(EvalResult::Bool(true)));
+
     let doubled = format!("[self.text]{}.size() > 0", ".map(x, x + x)".repeat(40));
     let copied = format!("[self.text]{}.size() > 0", ".map(x, [x, x, x, x, x, x, x, x])".repeat(30));
     for text in [
@@ -126,8 +128,8 @@ fn cost_limit_stops_expensive_expressions() {
         "self.list.all(a, self.text.size() > 0 && self.text <= self.text)",
         "self.list.exists(a, self.list.exists(b, self.list.exists(c, false))) || true",
     ] {
-        let told = evaluate(text, 20_000).expect_err("it costs too much");
-        assert!(told == COST_LIMIT_EXCEEDED || told == BUDGET_EXHAUSTED, "{}: {told}", &text[..text.len().min(80)]);
+        let error = evaluate(text, 20_000).expect_err("it costs too much");
+        assert!(error == COST_LIMIT_EXCEEDED || error == BUDGET_EXHAUSTED, "{}: {error}", &text[..text.len().min(80)]);
     }
 }
 
@@ -154,9 +156,11 @@ fn limits_variable_reference_depth() {
         .map(|n| (format!("v{n}"), if n == 0 { "1".into() } else { format!("variables.v{} + 1", n - 1) }))
         .map(|(name, text)| (name, Program::compile(&text, &[VARIABLES])))
         .collect();
+
     let mut scope = Scope::new(UNITS);
     programs.iter().for_each(|(name, program)| scope.define(name, program));
     let evaluate = |text: &str| Program::compile(text, &[VARIABLES]).unwrap().run(&scope);
+
     assert!(evaluate("variables.v1999 == 2000").unwrap_err().contains("variables are nested too deeply"));
     assert_eq!(evaluate("variables.v200 == 201"), Ok(EvalResult::Bool(true)));
 }
@@ -168,9 +172,10 @@ fn limits_regex_size() {
         "'x'.matches('^.{1,1000}$')",
         "!'٣'.matches('[0-9]') && !'٣'.matches(r'\\d')",
     ]);
+
     for pattern in ["((a{1000}){1000}){1000}", "(.{200}){200}", "a{1000000}"] {
-        let told = evaluate(&format!("'aaa'.matches('{pattern}')")).unwrap_err();
-        assert!(told.starts_with("error parsing regexp: "), "{pattern}: {told}");
+        let error = evaluate(&format!("'aaa'.matches('{pattern}')")).unwrap_err();
+        assert!(error.starts_with("error parsing regexp: "), "{pattern}: {error}");
     }
 }
 
@@ -184,12 +189,14 @@ fn variables_are_lazy_and_cached() {
         ("wrong", compile("self.none")),
         ("unread", compile("self.")),
     ];
+
     let mut scope = Scope::new(UNITS);
     scope.set("self", from_json(&json!({"n": 2}), &Untyped));
     programs.iter().for_each(|(name, program)| scope.define(name, program));
-    let check = |text: &str, expect: Result<EvalResult, &str>| {
-        assert_eq!(compile(text).unwrap().run(&scope), expect.map_err(String::from), "{text}");
+    let check = |text: &str, expected: Result<EvalResult, &str>| {
+        assert_eq!(compile(text).unwrap().run(&scope), expected.map_err(String::from), "{text}");
     };
+
     check("variables.more == 5 && variables.twice == 4", Ok(EvalResult::Bool(true)));
     check("variables.size.isGreaterThan(quantity('1Mi'))", Ok(EvalResult::Bool(true)));
     check("true || variables.wrong", Ok(EvalResult::Bool(true)));
@@ -204,9 +211,10 @@ fn constructs_objects() {
         "Object{metadata: Object.metadata{labels: {'a': 'b'}}, spec: Object.spec{?replicas: optional.of(3), ?x: optional.none(), list: [JSONPatch{op: 'add'}]}}",
         &[],
     );
-    let made = program.unwrap().evaluate(&Scope::new(UNITS), to_json);
-    let expect = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"replicas": 3, "list": [{"op": "add"}]}});
-    assert_eq!(made, Ok(expect));
+
+    let object = program.unwrap().evaluate(&Scope::new(UNITS), to_json);
+    let expected = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"replicas": 3, "list": [{"op": "add"}]}});
+    assert_eq!(object, Ok(expected));
 }
 
 /// Extreme numbers and sizes must not panic or exhaust memory.

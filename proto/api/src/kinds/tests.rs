@@ -23,12 +23,13 @@ fn facts(kind: &Kind) -> String {
         .iter()
         .map(|sub| {
             let own = sub.group.is_empty() && sub.version.is_empty();
-            let of = if own { sub.kind.clone() } else { format!("{}/{}.{}", sub.group, sub.version, sub.kind) };
-            format!("{}:{of}:{}", sub.name, list(&sub.verbs))
+            let target_kind =
+                if own { sub.kind.clone() } else { format!("{}/{}.{}", sub.group, sub.version, sub.kind) };
+            format!("{}:{target_kind}:{}", sub.name, list(&sub.verbs))
         })
         .collect();
     let stored = kind.stored_as.as_ref().map(|(group, plural)| format!("{group}/{plural}")).unwrap_or_default();
-    let words = [
+    let columns = [
         kind.api_version(),
         kind.kind.clone(),
         kind.plural.clone(),
@@ -40,17 +41,18 @@ fn facts(kind: &Kind) -> String {
         or_dash(&kind.storage_version_hash),
         or_dash(&stored),
     ];
-    words.into_iter().chain(subresources).collect::<Vec<_>>().join(" ")
+    columns.into_iter().chain(subresources).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn builtin_kinds_match_reference_table() {
-    let expect: Vec<&str> = FACTS.lines().filter(|line| !line.starts_with('#')).collect();
+    let expected: Vec<&str> = FACTS.lines().filter(|line| !line.starts_with('#')).collect();
     let found: Vec<String> = builtin().served().iter().map(|kind| facts(kind)).collect();
-    for (found, expect) in found.iter().zip(&expect) {
-        assert_eq!(found, expect);
+
+    for (found, expected) in found.iter().zip(&expected) {
+        assert_eq!(found, expected);
     }
-    assert_eq!(found.len(), expect.len());
+    assert_eq!(found.len(), expected.len());
     assert!(builtin().served().iter().all(|kind| kind.list_kind == format!("{}List", kind.kind)));
 }
 
@@ -74,6 +76,7 @@ fn every_kind_is_found_by_its_names() {
         let (group, plural) = kind.store_resource();
         assert_eq!(all.stored(group, plural).is_some(), kind.is_stored(), "{kind:?}");
     }
+
     let events = all.stored("", "events").expect("events are stored");
     assert_eq!(events.group, "");
     for (group, version, kind) in
@@ -91,11 +94,13 @@ fn a_registry_grows_and_shrinks() {
     assert_eq!(more.served().len(), builtin().served().len() + 2);
     assert!(builtin().by_kind("boats.example.com", "v1", "Boat").is_none(), "the old one stays as it is");
     assert_eq!(more.stored("boats.example.com", "boats").map(|k| k.version.clone()), Some("v1".into()));
+
     // Adding the same kind again replaces it.
     let other = more.with(boat("v1").short("bt"));
     assert_eq!(other.served().len(), more.served().len());
     let found = other.by_resource("boats.example.com", "v1", "boats").expect("boats");
     assert_eq!(found.short_names, ["bt"]);
+
     let fewer = other.without("boats.example.com", "v1", "Boat");
     assert!(fewer.by_resource("boats.example.com", "v1", "boats").is_none());
     assert_eq!(fewer.stored("boats.example.com", "boats").map(|k| k.version.clone()), Some("v1beta1".into()));
@@ -130,13 +135,15 @@ fn generic_code_does_not_branch_on_kind() {
             }
         }
     }
+
     let mut all = Vec::new();
     files(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut all);
     assert!(all.len() > 50, "{all:?}");
+
     for path in all {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        for question in ["kind.is(\"", "kind.kind.as_str()", "kind.kind ==", "kind.kind !="] {
-            assert!(!text.contains(question), "{} tests {question}: make it a method of Rules", path.display());
+        for pattern in ["kind.is(\"", "kind.kind.as_str()", "kind.kind ==", "kind.kind !="] {
+            assert!(!text.contains(pattern), "{} tests {pattern}: make it a method of Rules", path.display());
         }
     }
 }

@@ -18,10 +18,10 @@ fn prepared(group: &str, plural: &str, mut object: Value) -> (std::sync::Arc<Kin
     (kind, object)
 }
 
-fn check(group: &str, plural: &str, object: Value, expect: &[&str]) {
+fn check(group: &str, plural: &str, object: Value, expected: &[&str]) {
     let (kind, object) = prepared(group, plural, object);
     let found: Vec<String> = create(&kind, &object).iter().map(|e| e.to_string()).collect();
-    assert_eq!(found, expect, "{object}");
+    assert_eq!(found, expected, "{object}");
 }
 
 fn pod(spec: Value) -> Value {
@@ -36,7 +36,7 @@ fn pod(spec: Value) -> Value {
 }
 
 #[test]
-fn pods() {
+fn invalid_pod_fields_are_reported() {
     check("", "pods", pod(json!({})), &[]);
     check("", "pods", json!({"spec": {}}), &["spec.containers: Required value"]);
     check("", "pods", pod(json!({"container": {"image": ""}})), &["spec.containers[0].image: Required value"]);
@@ -75,14 +75,15 @@ fn pods() {
 }
 
 #[test]
-fn pod_changes() {
+fn pod_updates_may_change_only_mutable_fields() {
     let (kind, old) = prepared("", "pods", pod(json!({"activeDeadlineSeconds": 10})));
-    let check = |change: fn(&mut Value), expect: &[&str]| {
+    let check = |change: fn(&mut Value), expected: &[&str]| {
         let mut new = old.clone();
         change(&mut new);
         let found: Vec<String> = update(&kind, &new, &old).iter().map(|e| e.field.clone()).collect();
-        assert_eq!(found, expect);
+        assert_eq!(found, expected);
     };
+
     check(|pod| pod["spec"]["containers"][0]["image"] = json!("y"), &[]);
     check(|pod| pod["spec"]["activeDeadlineSeconds"] = json!(5), &[]);
     check(|pod| pod["spec"]["activeDeadlineSeconds"] = json!(20), &["spec.activeDeadlineSeconds"]);
@@ -91,7 +92,7 @@ fn pod_changes() {
 }
 
 #[test]
-fn workloads_and_services() {
+fn invalid_workloads_and_services_are_reported() {
     let template =
         || json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "x"}]}});
     check(
@@ -112,13 +113,14 @@ fn workloads_and_services() {
         json!({"spec": {"replicas": -1, "selector": {"matchLabels": {"a": "b"}}, "template": template()}}),
         &["spec.replicas: Invalid value: -1: must be greater than or equal to 0"],
     );
+
     check("", "services", json!({"spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}), &[]);
     check("", "services", json!({"spec": {}}), &["spec.ports: Required value"]);
     check("", "services", json!({"spec": {"type": "ExternalName"}}), &["spec.externalName: Required value"]);
 }
 
 #[test]
-fn rbac_and_config_objects() {
+fn invalid_rbac_and_config_objects_are_reported() {
     check(
         "rbac.authorization.k8s.io",
         "roles",
@@ -163,18 +165,20 @@ fn csr_usages_must_be_known() {
     let pem = "-----BEGIN CERTIFICATE REQUEST-----\n-----END CERTIFICATE REQUEST-----\n";
     let mut request = base64::engine::general_purpose::STANDARD.encode(pem);
     request.insert(20, '\n');
-    let with = |more: Value| {
+    let csr_with = |more: Value| {
         let mut spec = json!({"request": request, "usages": ["client auth"], "signerName": "example.com/signer"});
         for (key, value) in more.as_object().into_iter().flatten() {
             spec[key] = value.clone();
         }
         json!({"metadata": {"name": "c"}, "spec": spec})
     };
+
     let errors = |more: Value| {
-        let (kind, object) = prepared("certificates.k8s.io", "certificatesigningrequests", with(more));
+        let (kind, object) = prepared("certificates.k8s.io", "certificatesigningrequests", csr_with(more));
         create(&kind, &object).iter().map(|e| e.to_string()).collect::<Vec<_>>().join("; ")
     };
-    for (more, expect) in [
+
+    for (more, expected) in [
         (json!({}), ""),
         (json!({"expirationSeconds": 600}), ""),
         (json!({"expirationSeconds": 10}), "may not specify a duration less than 600 seconds"),
@@ -187,7 +191,7 @@ fn csr_usages_must_be_known() {
         (json!({"signerName": "signer"}), "must be a fully qualified domain and path"),
     ] {
         let found = errors(more.clone());
-        assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{more}: {found}");
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{more}: {found}");
     }
 }
 
@@ -206,17 +210,20 @@ fn previously_accepted_values_are_ratcheted() {
         defaults::apply_defaults(&kind, &mut old);
         let mut new = old.clone();
         new["metadata"]["finalizers"] = json!([]);
+
         // Simulate an object written before this field had a default.
-        for (of, default) in [("/spec", "conversion"), ("/webhooks/0", "matchPolicy")] {
-            old.pointer_mut(of).and_then(Value::as_object_mut).map(|of| of.remove(default));
+        for (parent, default) in [("/spec", "conversion"), ("/webhooks/0", "matchPolicy")] {
+            old.pointer_mut(parent).and_then(Value::as_object_mut).map(|parent| parent.remove(default));
         }
+
         assert_ne!(new[field], old[field]);
         assert!(update(&kind, &new, &old).is_empty(), "{plural}: {:?}", update(&kind, &new, &old));
+
         match &mut new[field] {
             Value::Array(webhooks) => webhooks.push(json!({"name": "short too"})),
             spec => spec["scope"] = json!("Universe"),
         }
-        assert!(!update(&kind, &new, &old).is_empty(), "{plural}: a change is judged");
+        assert!(!update(&kind, &new, &old).is_empty(), "{plural}: a changed value is validated");
     }
 }
 
@@ -225,11 +232,12 @@ fn fields(errors: &[FieldError]) -> Vec<&str> {
 }
 
 #[test]
-fn pod_host_names_and_search_paths() {
-    let check = |spec: Value, expect: &[&str]| {
+fn pod_host_names_and_search_paths_are_validated() {
+    let check = |spec: Value, expected: &[&str]| {
         let (kind, object) = prepared("", "pods", pod(spec));
-        assert_eq!(fields(&create(&kind, &object)), expect, "{object}");
+        assert_eq!(fields(&create(&kind, &object)), expected, "{object}");
     };
+
     check(json!({"hostnameOverride": "a.example.com"}), &[]);
     for name in ["a\nb", "", &"a.".repeat(33)[..65]] {
         check(json!({"hostnameOverride": name}), &["spec.hostnameOverride"]);
@@ -237,20 +245,23 @@ fn pod_host_names_and_search_paths() {
     for key in ["hostNetwork", "setHostnameAsFQDN"] {
         check(json!({"hostnameOverride": "a", key: true}), &["spec.hostnameOverride"]);
     }
+
     check(json!({"dnsConfig": {"searches": [".", "_sip._tcp.abc_d.example.com", "a.b."]}}), &[]);
     check(json!({"dnsConfig": {"searches": ["a_.example.com"]}}), &["spec.dnsConfig.searches[0]"]);
 }
 
 #[test]
-fn pod_defaults() {
+fn pod_defaults_are_applied_on_create() {
     let spec = |spec: Value| prepared("", "pods", pod(spec)).1["spec"].take();
     assert_eq!(spec(json!({"terminationGracePeriodSeconds": -5}))["terminationGracePeriodSeconds"], 1);
+
     let container = json!({"resources": {"requests": {"memory": "1Mi"}, "limits": {"hugepages-2Mi": "4Mi"}}});
     let init = json!([{"name": "i", "image": "x", "resources": {"requests": {"memory": "3Mi"}}}]);
     assert_eq!(
         spec(json!({"resources": {"limits": {"cpu": "1"}}, "container": container, "initContainers": init}))["resources"],
         json!({"limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}, "requests": {"cpu": "1", "memory": "3Mi", "hugepages-2Mi": "4Mi"}})
     );
+
     let mut annotated = pod(json!({}));
     meta::set_annotation(&mut annotated, "container.apparmor.security.beta.kubernetes.io/c", "unconfined");
     let created = prepared("", "pods", annotated).1;
@@ -277,7 +288,8 @@ fn resize_changes_only_cpu_and_memory_of_pod_and_containers() {
     let init = json!([{"name": "i", "image": "x", "resources": resources}, {"name": "r", "image": "x", "resources": resources, "resizePolicy": restarts}]);
     let spec = json!({"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "4"}}, "initContainers": init, "container": {"resources": resources}});
     let (kind, old) = prepared("", "pods", pod(spec));
-    for (pointer, value, expect) in [
+
+    for (pointer, value, expected) in [
         ("/spec/resources/limits/cpu", json!("3"), &[][..]),
         ("/spec/initContainers/0/resources/requests/cpu", json!("2"), &[]),
         ("/spec/initContainers/0/resources/requests/cpu", json!("3"), &["spec.resources.requests[cpu]"]),
@@ -291,8 +303,8 @@ fn resize_changes_only_cpu_and_memory_of_pod_and_containers() {
         let mut new = old.clone();
         *new.pointer_mut(pointer).expect(pointer) = value.clone();
         strategy::prepare_for_resize(&kind, &mut new, &old);
-        assert_eq!(fields(&resize(&kind, &new, &old)), expect, "{pointer} = {value}");
-        if expect.is_empty() {
+        assert_eq!(fields(&resize(&kind, &new, &old)), expected, "{pointer} = {value}");
+        if expected.is_empty() {
             assert_eq!(new.pointer(pointer), Some(&value));
         }
     }
@@ -303,6 +315,7 @@ fn object_stored_before_a_rule_or_default_stays_writable() {
     let (kind, mut old) = prepared("", "pods", pod(json!({"hostnameOverride": "Not Valid"})));
     old["spec"]["terminationGracePeriodSeconds"] = json!(-1);
     old["spec"]["resources"] = json!({"limits": {"cpu": "1"}});
+
     let changed = |change: fn(&mut Value)| {
         let mut new = old.clone();
         change(&mut new);
@@ -310,6 +323,7 @@ fn object_stored_before_a_rule_or_default_stays_writable() {
         strategy::prepare_for_update(&kind, &mut new, &old);
         update(&kind, &new, &old)
     };
+
     assert_eq!(changed(|pod| meta::set_label(pod, "a", "b")), []);
     assert_eq!(changed(|pod| pod["spec"]["containers"][0]["image"] = json!("y")), []);
     assert_eq!(

@@ -11,12 +11,13 @@ fn settings(text: &str) -> Settings {
 
 #[test]
 fn every_annotation_is_applied_ignored_or_denied() {
-    let check = |expect: (usize, bool), all: &[&str]| {
+    let check = |expected: (usize, bool), all: &[&str]| {
         for text in all {
             let found = settings(text);
-            assert_eq!((found.ignored.len(), found.denial.is_some()), expect, "{text}: {found:?}");
+            assert_eq!((found.ignored.len(), found.denial.is_some()), expected, "{text}: {found:?}");
         }
     };
+
     let applied = [
         "whitelist-source-range=192.0.2.1, 10.0.0.1/8,\n::/0,",
         "auth-type=basic & auth-secret=d/users & auth-realm=Staff only",
@@ -27,6 +28,7 @@ fn every_annotation_is_applied_ignored_or_denied() {
         "cert-manager.io/cluster-issuer=x & kubernetes.io/ingress.class=nginx & kubernetes.io/tls-acme=true",
     ];
     check((0, false), &applied);
+
     let ignored = [
         "proxy-body-size=8 MB",
         "proxy-buffer-size=8k",
@@ -42,6 +44,7 @@ fn every_annotation_is_applied_ignored_or_denied() {
         "ingress.skiff.dev/max-body-size-mib=much",
     ];
     check((1, false), &ignored);
+
     let denied = [
         "whitelist-source-range=192.0.2.1/33",
         "denylist-source-range=10.0.0.0/8 192.0.2.0/24",
@@ -61,25 +64,27 @@ fn every_annotation_is_applied_ignored_or_denied() {
 
 #[test]
 fn sizes_and_timeouts_follow_nginx_unless_skiff_sets_them() {
-    let check = |text: &str, expect: (u64, u64)| {
+    for (text, expected) in [
+        ("proxy-body-size=0 & proxy-read-timeout=3600", (u64::MAX, 3600)),
+        ("proxy-body-size=1000 & proxy-send-timeout=600", (1000, 600)),
+        ("proxy-body-size=2G & proxy-read-timeout=5s & proxy-send-timeout=600", (2 << 30, 5)),
+        ("proxy-body-size=1k & ingress.skiff.dev/max-body-size-mib=1", (1 << 20, 60)),
+    ] {
         let terms = settings(text).terms;
-        assert_eq!((terms.body_bytes_max, terms.answer_timeout.as_secs()), expect, "{text}");
-    };
-    check("proxy-body-size=0 & proxy-read-timeout=3600", (u64::MAX, 3600));
-    check("proxy-body-size=1000 & proxy-send-timeout=600", (1000, 600));
-    check("proxy-body-size=2G & proxy-read-timeout=5s & proxy-send-timeout=600", (2 << 30, 5));
-    check("proxy-body-size=1k & ingress.skiff.dev/max-body-size-mib=1", (1 << 20, 60));
+        assert_eq!((terms.body_bytes_max, terms.answer_timeout.as_secs()), expected, "{text}");
+    }
 }
 
 #[test]
 fn paths_that_will_not_match_get_a_message() {
-    let check = |text: &str, path: &str, expect: &str| {
+    for (text, path, expected) in [
+        ("use-regex=false", "/*", ""),
+        ("use-regex=false", "/a(/|$)(.*)", "literally"),
+        ("rewrite-target=/$2", "/a(/|$)(.*)", ""),
+        ("use-regex=true", "/(?!api).*", "look-around"),
+        ("use-regex=true", "/a)|(b", "unopened group"),
+    ] {
         let problem = settings(text).path_problem(path, "ImplementationSpecific").unwrap_or_default();
-        assert!(problem.contains(expect) && problem.is_empty() == expect.is_empty(), "{path}: {problem}");
-    };
-    check("use-regex=false", "/*", "");
-    check("use-regex=false", "/a(/|$)(.*)", "literally");
-    check("rewrite-target=/$2", "/a(/|$)(.*)", "");
-    check("use-regex=true", "/(?!api).*", "look-around");
-    check("use-regex=true", "/a)|(b", "unopened group");
+        assert!(problem.contains(expected) && problem.is_empty() == expected.is_empty(), "{path}: {problem}");
+    }
 }

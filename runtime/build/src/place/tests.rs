@@ -14,7 +14,8 @@ fn copies_files_into_image() {
 
     let temp = skiff_test_support::temp_dir("place");
     let dir = temp.path().join("dir");
-    let (from, image) = (dir.join("from"), dir.join("image"));
+    let from = dir.join("from");
+    let image = dir.join("image");
     for path in [from.join("d/e"), image.join("etc"), image.join("run/there")] {
         fs::create_dir_all(path).unwrap();
     }
@@ -24,8 +25,11 @@ fn copies_files_into_image() {
     symlink("/run", image.join("var")).unwrap();
     symlink("/../../out", image.join("dangling")).unwrap();
     fs::write(image.join("file"), "old").unwrap();
+
     let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
-    let (root, into, ignore) = (open(&from), open(&image), DockerIgnore::default());
+    let root = open(&from);
+    let into = open(&image);
+    let ignore = DockerIgnore::default();
     let tree = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) };
     let mode = Mode::read("go-rwx").unwrap();
     let copy = |source: &str, path: &str| {
@@ -33,12 +37,14 @@ fn copies_files_into_image() {
         place(&tree, &sources, &CopyTarget { root: &into, path, owner: Some((5, 6)), mode: Some(&mode) })
             .map_err(|error| error.message)
     };
-    let check = |source: &str, path: &str, expect: &str| {
-        copy(source, path).unwrap_or_else(|why| panic!("{source} {path}: {why}"));
-        let metadata = fs::symlink_metadata(image.join(expect))
-            .unwrap_or_else(|error| panic!("{source} {path} {expect}: {error}"));
+
+    let check = |source: &str, path: &str, expected: &str| {
+        copy(source, path).unwrap_or_else(|message| panic!("{source} {path}: {message}"));
+        let metadata = fs::symlink_metadata(image.join(expected))
+            .unwrap_or_else(|error| panic!("{source} {path} {expected}: {error}"));
         assert_eq!((metadata.uid(), metadata.gid(), metadata.mode() & 0o77), (5, 6, 0), "{source} {path}");
     };
+
     check("a", "/x", "x");
     check("a", "/new/dir/", "new/dir/a");
     check("a", "/var/y", "run/y");
@@ -48,17 +54,20 @@ fn copies_files_into_image() {
     check("d", "/var/there", "run/there/e/b");
     check("d", "/../../w", "w/e/c");
     assert_eq!(fs::metadata(image.join("w/e/c")).unwrap().nlink(), 2);
+
     // Existing directories retain their owner, and nothing is written outside the image.
     assert_eq!(fs::metadata(image.join("run/there")).unwrap().uid(), 0);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
-    let refused = |source: &str, path: &str, expect: &str| {
-        let why = copy(source, path).err().unwrap_or_default();
-        assert!(why.contains(expect), "{source} {path}: {why}");
+
+    let assert_rejected = |source: &str, path: &str, expected: &str| {
+        let message = copy(source, path).err().unwrap_or_default();
+        assert!(message.contains(expected), "{source} {path}: {message}");
     };
-    refused("*", "/x", "2 files match");
-    refused("d", "/x", "a file is where a directory");
+    assert_rejected("*", "/x", "2 files match");
+    assert_rejected("d", "/x", "a file is where a directory");
     fs::create_dir(image.join("new/a")).unwrap();
-    refused("a", "/new", "a directory with that name");
+    assert_rejected("a", "/new", "a directory with that name");
+
     let chosen = tree.find("a", &Filter::default()).unwrap();
     fs::write(from.join("a"), "b").unwrap();
     let target = CopyTarget { root: &into, path: "/late", owner: None, mode: None };

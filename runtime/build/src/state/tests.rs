@@ -20,11 +20,12 @@ fn config(lines: &str) -> crate::configuration::Execution {
 }
 
 #[test]
-fn variables() {
-    let check = |lines: &str, given: &[(&str, &str)], name: &str, expect: &str| {
+fn variables_expand_from_env_and_arguments() {
+    let check = |lines: &str, given: &[(&str, &str)], name: &str, expected: &str| {
         let (state, _) = after(lines, given).unwrap();
-        assert_eq!(state.configuration.config.variable(name).unwrap_or_default(), expect, "{lines:?}");
+        assert_eq!(state.configuration.config.variable(name).unwrap_or_default(), expected, "{lines:?}");
     };
+
     check("ENV abc=hello\nENV abc=bye def=$abc\nENV ghi=$abc", &[], "def", "hello");
     check("ENV abc=hello\nENV abc=bye def=$abc\nENV ghi=$abc", &[], "ghi", "bye");
     check("ENV MY_NAME=\"John Doe\" MY_DOG=Rex\\ The\\ Dog", &[], "MY_DOG", "Rex The Dog");
@@ -41,10 +42,13 @@ fn variables() {
 fn the_later_of_arg_and_env_wins_and_child_stages_inherit_arguments() {
     let (base, _) = after("ENV A=env C=env\nARG A=arg B=arg C D=arg\nENV B=env", &[]).unwrap();
     assert_eq!(base.configuration.config.variable("A"), Some("env"), "an argument is not part of the image");
-    let (mut child, arguments) = (base.below(), Arguments::new(BTreeMap::new(), "linux/amd64", '\\'));
+
+    let mut child = base.below();
+    let arguments = Arguments::new(BTreeMap::new(), "linux/amd64", '\\');
     let file = Dockerfile::read("f", b"ENV X=$A-$B-$C-$D\nRUN x").unwrap();
     child.apply(&file.instructions[0], &arguments).unwrap();
     let Work::Run(step) = child.apply(&file.instructions[1], &arguments).unwrap() else { panic!() };
+
     let values: Vec<_> = step.env.iter().filter(|(name, _)| name != "PATH").map(|(_, value)| value.as_str()).collect();
     assert_eq!(values, ["arg", "env", "env", "arg", "arg-env-env-arg"]);
 }
@@ -54,21 +58,25 @@ fn accepts_what_buildkit_accepts() {
     let config = config("EXPOSE 8080:80\nSTOPSIGNAL quit\nHEALTHCHECK --start-period=0s --interval=\"2s\" CMD x");
     assert_eq!(config.exposed_ports.keys().collect::<Vec<_>>(), ["80/tcp"]);
     assert_eq!(config.healthcheck.map(|health| (health.start_period, health.interval)), Some((0, 2_000_000_000)));
+
     let Work::Copy(copy) = after("COPY --from=\"a\" --chmod=$UNSET a b /c", &[]).unwrap().1 else { panic!() };
     assert_eq!((copy.from.as_deref(), copy.chmod), (Some("a"), None));
+
     let without_path = StageState::new(Configuration::default(), Vec::new());
     assert_eq!(without_path.value("PATH").as_deref(), Some(PATH));
 }
 
 #[test]
-fn commands() {
+fn cmd_and_entrypoint_follow_the_shell() {
     let check = |lines: &str, entrypoint: &[&str], cmd: &[&str]| {
         let config = config(lines);
         assert_eq!((config.entrypoint, config.cmd), (words(entrypoint), words(cmd)), "{lines:?}");
     };
+
     check("CMD a b", &[], &["/bin/sh", "-c", "a b"]);
     check("SHELL [\"/bin/bash\", \"-ec\"]\nCMD a b", &[], &["/bin/bash", "-ec", "a b"]);
     check("CMD [\"x\"]\nENTRYPOINT [\"e\"]", &["e"], &["x"]);
+
     // A new entrypoint clears the base image's CMD.
     let (below, _) = after("CMD [\"x\"]", &[]).unwrap();
     let mut state = below.below();
@@ -85,11 +93,12 @@ fn words(words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn the_rest_of_the_configuration() {
+fn other_instructions_set_the_configuration() {
     let config = config(
         "ENV p=8000-8001\nEXPOSE 80 53/UDP $p\nVOLUME /data $p\nLABEL a=1 b=\"x $p\"\nUSER web:$p\nSTOPSIGNAL SIGQUIT\n\
          HEALTHCHECK --interval=5s CMD [\"true\"]\nONBUILD RUN make $p\nWORKDIR /a\nWORKDIR b/../c",
     );
+
     assert_eq!(config.exposed_ports.keys().collect::<Vec<_>>(), ["53/udp", "80/tcp", "8000/tcp", "8001/tcp"]);
     assert_eq!(config.volumes.keys().collect::<Vec<_>>(), ["/data", "8000-8001"]);
     assert_eq!(config.labels["b"], "x 8000-8001");
@@ -109,10 +118,13 @@ fn work_has_expanded_values() {
     let work = |lines: &str| after(lines, &[("http_proxy", "p"), ("V", "2")]).unwrap().1;
     let Work::Copy(copy) = work("ENV d=sub\nWORKDIR /w\nCOPY --chown=$d $d/a .") else { panic!() };
     assert_eq!((copy.sources, copy.target.as_str(), copy.chown.as_deref()), (words(&["sub/a"]), "/w/", Some("sub")));
+
     let Work::Copy(copy) = work("WORKDIR /w\nCOPY a ../x") else { panic!() };
     assert_eq!(copy.target, "/x");
+
     let Work::Copy(copy) = work("ENV a=1\nCOPY <<x <<'y' /d/\n$a \"q\"\nx\n$a\ny") else { panic!() };
     assert_eq!(copy.documents.iter().map(|one| one.text.as_str()).collect::<Vec<_>>(), ["1 \"q\"\n", "$a\n"]);
+
     let Work::Run(step) = work("USER web\nARG V=1 W\nENV E=$V\nRUN --mount=type=cache,target=/$V echo $V") else {
         panic!()
     };
@@ -126,6 +138,7 @@ fn work_has_expanded_values() {
         (env, step.proxies),
         (words(&["E=2", "V=2"]), vec![("HTTP_PROXY".into(), "p".into()), ("http_proxy".into(), "p".into())])
     );
+
     let run = |lines: &str| match work(lines) {
         Work::Run(step) => (step.args.last().cloned().unwrap_or_default(), step.script.map(|script| script.text)),
         other => panic!("{other:?}"),
@@ -137,10 +150,11 @@ fn work_has_expanded_values() {
 
 #[test]
 fn rejects_invalid_values() {
-    let check = |lines: &str, expect: &str| {
+    let check = |lines: &str, expected: &str| {
         let error = after(lines, &[]).err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(error.contains(expect), "{lines:.60}: {error:.300}");
+        assert!(error.contains(expected), "{lines:.60}: {error:.300}");
     };
+
     check("EXPOSE 0", "f:1: \"0\" is not a port");
     check("EXPOSE 9-8", "is not a port");
     check("EXPOSE 80/x", "is not a port");
@@ -148,6 +162,7 @@ fn rejects_invalid_values() {
     check("WORKDIR $x", "empty once its variables");
     check("ADD a b c", "end it with a slash, c/");
     check("ENV a=\"${x:?give x}\"", "x must be set: give x");
+
     // A variable that doubles with each line.
     let doubling = format!("ENV a={}\n{}", "x".repeat(1000), "ENV a=$a$a\n".repeat(40));
     check(&doubling, "more than");

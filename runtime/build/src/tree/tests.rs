@@ -39,7 +39,7 @@ impl Files {
 }
 
 #[test]
-fn sources() {
+fn source_patterns_select_files() {
     let files = Files::new(
         "sources",
         &[
@@ -55,9 +55,11 @@ fn sources() {
             "src/a.txt",
         ],
     );
-    let check = |ignore: &str, text: &str, expect: &[&str]| {
-        assert_eq!(files.find(ignore, text, &Filter::default()).unwrap(), expect, "{ignore:?} {text}");
+
+    let check = |ignore: &str, text: &str, expected: &[&str]| {
+        assert_eq!(files.find(ignore, text, &Filter::default()).unwrap(), expected, "{ignore:?} {text}");
     };
+
     check("", "a.txt", &["a.txt: "]);
     check("", "./d/../a.txt/", &["a.txt: "]);
     check("", "*.txt", &["a.txt: ", "b.txt: "]);
@@ -71,9 +73,11 @@ fn sources() {
     check("**/e\nb.txt", "d", &["d: g"]);
     check("d\n!d/e/f.txt", "d", &["d: e/f.txt"]);
     check("*\n!a.txt", ".", &[": a.txt"]);
+
     let exclude = DockerIgnore::read("x", "*.txt\ne").unwrap();
     let filter = Filter { exclude: Some(&exclude), parents: false };
     assert_eq!(files.find("", "*", &filter).unwrap(), ["arr[0]: ", "d: g", "l: h", "new\nline: ", "src: x x/b.txt"]);
+
     let parents = Filter { exclude: None, parents: true };
     assert_eq!(files.find("", "src/**/*.txt", &parents).unwrap(), ["src/a.txt: ", "src/x/b.txt: "]);
     assert_eq!(files.find("", "./src/./x/*.txt", &parents).unwrap(), ["x/b.txt: "]);
@@ -95,10 +99,12 @@ fn nothing_leaves_the_context() {
             "to->hidden",
         ],
     );
-    let check = |text: &str, expect: &str| {
-        let why = files.find("hidden", text, &Filter::default()).err().unwrap_or_default();
-        assert!(why.contains(expect), "{text}: {why}");
+
+    let check = |text: &str, expected: &str| {
+        let message = files.find("hidden", text, &Filter::default()).err().unwrap_or_default();
+        assert!(message.contains(expected), "{text}: {message}");
     };
+
     check("../secret", "there is no secret");
     check("/../../secret", "there is no secret");
     check("up", "there is no up");
@@ -109,10 +115,12 @@ fn nothing_leaves_the_context() {
     check("hidden", ".dockerignore leaves it out");
     check("to", ".dockerignore leaves it out");
     check("[a", "unclosed [");
+
     // Symlinks are copied as links, and cycles are visited once.
     assert_eq!(files.find("", "circle", &Filter::default()).unwrap(), ["circle: c"]);
     let deep = Filter { exclude: None, parents: true };
     assert_eq!(files.find("", "circle/**/a", &deep).unwrap(), Vec::<String>::new());
+
     let pipe = files.0.path().join("context/pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     // A FIFO is copied as a FIFO, without reading from it.

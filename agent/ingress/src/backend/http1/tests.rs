@@ -31,8 +31,8 @@ impl AsyncRead for Script {
     }
 }
 
-fn fields(all: &HeaderMap) -> String {
-    all.iter().map(|(name, value)| format!("{name}={} ", value.to_str().unwrap())).collect()
+fn fields(headers: &HeaderMap) -> String {
+    headers.iter().map(|(name, value)| format!("{name}={} ", value.to_str().unwrap())).collect()
 }
 
 /// `STATUS HEADERS [BODY] TRAILERS reused|closed`, or the error.
@@ -41,38 +41,44 @@ async fn outcome(method: &str, response: &str, piece: usize) -> Result<String, S
     let connection = Connection::new(Box::new(tokio::io::join(script, tokio::io::sink())));
     let idle = Arc::new(IdleConnections::default());
     let mut request = Request::builder().method(method).body(Upload::default()).unwrap();
+
     let (head, body) = send(connection, &mut request, &idle).await.map_err(|error| error.to_string())?.into_parts();
     let body = body.collect().await.map_err(|error| error.to_string())?;
     let trailers = body.trailers().map(fields).unwrap_or_default();
-    let (data, end) = (body.to_bytes(), if idle.take().is_some() { "reused" } else { "closed" });
+    let data = body.to_bytes();
+    let end = if idle.take().is_some() { "reused" } else { "closed" };
+
     Ok(format!("{} {}[{}] {trailers}{end}", head.status.as_u16(), fields(&head.headers), data.escape_ascii()))
 }
 
 /// `|` stands for CRLF. An expected error is a part of its message.
-async fn check(method: &str, response: &str, expect: Result<&str, &str>) {
+async fn check(method: &str, response: &str, expected: Result<&str, &str>) {
     let pieces = if response.len() < 1000 { &[1, 2, 3, 7, usize::MAX][..] } else { &[5000, usize::MAX] };
     for piece in pieces {
         let found = tokio::time::timeout(std::time::Duration::from_secs(30), outcome(method, response, *piece)).await;
         let found = found.unwrap_or(Err("it waits for more".into()));
-        let is_expected = expect.map_or_else(
+
+        let is_expected = expected.map_or_else(
             |part| found.as_ref().is_err_and(|error| error.contains(part)),
-            |whole| found.as_deref() == Ok(whole),
+            |outcome_text| found.as_deref() == Ok(outcome_text),
         );
-        assert!(is_expected, "{response:.200} in pieces of {piece}: {found:?}, not {expect:?}");
+        assert!(is_expected, "{response:.200} in pieces of {piece}: {found:?}, not {expected:?}");
     }
 }
 
 #[tokio::test]
 async fn content_length_must_be_one_number() {
     let two = Ok("200 content-length=2 [hi] reused");
-    for (value, expect) in [("2", two), ("2, 2", two), ("2|content-length: 2", two)] {
-        check("GET", &format!("HTTP/1.1 200 OK|Content-Length: {value}||hi"), expect).await;
+    for (value, expected) in [("2", two), ("2, 2", two), ("2|content-length: 2", two)] {
+        check("GET", &format!("HTTP/1.1 200 OK|Content-Length: {value}||hi"), expected).await;
     }
+
     for value in
         ["2, 3", "2|content-length: 3", "3, 2, 2", "x, 2", "+2", "-2", "0x2", "2 2", "", "18446744073709551616"]
     {
         check("GET", &format!("HTTP/1.1 200 OK|content-length: {value}||hi"), Err("invalid Content-Length")).await;
     }
+
     check("GET", "HTTP/1.1 200 OK|content-length: 3||hi$", Err("closed before the end")).await;
 }
 
@@ -94,14 +100,15 @@ async fn chunks_are_decoded_strictly() {
         (&format!("0|a: {}", "x".repeat(17 << 10)), Err("too long")),
     ];
     let sizes = ["|", "2\n", "2;a\n", "2;\ra|", " 2|", "+2|", "0x2|", "2 2|", "g|", "10000000000000002|"];
-    for (body, expect) in table.into_iter().chain(sizes.map(|size| (size, Err("invalid chunk size")))) {
-        check("GET", &format!("HTTP/1.1 200 OK|Transfer-Encoding: Chunked||{body}"), expect).await;
+
+    for (body, expected) in table.into_iter().chain(sizes.map(|size| (size, Err("invalid chunk size")))) {
+        check("GET", &format!("HTTP/1.1 200 OK|Transfer-Encoding: Chunked||{body}"), expected).await;
     }
 }
 
 #[tokio::test]
 async fn transfer_encoding_overrides_content_length() {
-    for (response, expect) in [
+    for (response, expected) in [
         ("1 200 OK|content-length: 1|transfer-encoding: chunked||2|hi|0||", Ok("200 [hi] closed")),
         ("1 200 OK|transfer-encoding: chunked|content-length: 1||2|hi|0||", Ok("200 [hi] closed")),
         ("1 200 OK|transfer-encoding: gzip, chunked||2|hi|0||", Ok("200 [hi] reused")),
@@ -109,13 +116,13 @@ async fn transfer_encoding_overrides_content_length() {
         ("1 200 OK|transfer-encoding: xchunked|content-length: 1||hi$", Ok("200 [hi] closed")),
         ("0 200 OK|transfer-encoding: chunked||0||", Err("HTTP/1.0")),
     ] {
-        check("GET", &format!("HTTP/1.{response}"), expect).await;
+        check("GET", &format!("HTTP/1.{response}"), expected).await;
     }
 }
 
 #[tokio::test]
 async fn some_responses_have_no_body() {
-    for (method, response, expect) in [
+    for (method, response, expected) in [
         ("HEAD", "200 OK|content-length: 5||", "200 content-length=5 [] reused"),
         ("HEAD", "200 OK|transfer-encoding: chunked||", "200 [] reused"),
         ("HEAD", "200 OK|content-length: 2||hi", "200 content-length=2 [] closed"),
@@ -125,13 +132,13 @@ async fn some_responses_have_no_body() {
         ("GET", "101 Switching Protocols||", "101 [] closed"),
         ("CONNECT", "200 OK||", "200 [] closed"),
     ] {
-        check(method, &format!("HTTP/1.1 {response}"), Ok(expect)).await;
+        check(method, &format!("HTTP/1.1 {response}"), Ok(expected)).await;
     }
 }
 
 #[tokio::test]
 async fn only_a_persistent_and_quiet_connection_is_reused() {
-    for (response, expect) in [
+    for (response, expected) in [
         ("1 200 OK||until the end$", "200 [until the end] closed"),
         ("1 200 OK|content-length: 2||hi$", "200 content-length=2 [hi] closed"),
         ("1 200 OK|content-length: 2||hiHTTP/1.1 200 OK||", "200 content-length=2 [hi] closed"),
@@ -140,13 +147,13 @@ async fn only_a_persistent_and_quiet_connection_is_reused() {
         ("0 204 ||", "204 [] closed"),
         ("0 204 |Connection: Keep-Alive||", "204 [] reused"),
     ] {
-        check("GET", &format!("HTTP/1.{response}"), Ok(expect)).await;
+        check("GET", &format!("HTTP/1.{response}"), Ok(expected)).await;
     }
 }
 
 #[tokio::test]
 async fn malformed_heads_are_errors() {
-    for (response, expect) in [
+    for (response, expected) in [
         ("$", "closed before the response"),
         ("HTTP/1.1 100 Continue||HTTP/1.1 200 OK|$", "closed before the response"),
         ("SSH-2.0||", "version"),
@@ -156,7 +163,7 @@ async fn malformed_heads_are_errors() {
         (&format!("HTTP/1.1 200 OK|{}|", "a: 1|".repeat(101)), "too many headers"),
         (&format!("HTTP/1.1 200 OK|a: {}", "x".repeat(409 << 10)), "too long"),
     ] {
-        check("GET", response, Err(expect)).await;
+        check("GET", response, Err(expected)).await;
     }
 }
 
@@ -186,8 +193,10 @@ async fn request_framing_follows_the_body() {
             })
             .collect()
     };
-    let (announced, trailers) = ("trailer: a, host", "a: 1|b: 2|host: x");
-    for (method, headers, length, frames, expect) in [
+    let announced = "trailer: a, host";
+    let trailers = "a: 1|b: 2|host: x";
+
+    for (method, headers, length, frames, expected) in [
         ("GET", "a: 1", Some(0), &[][..], "a: 1||"),
         ("PUT", "content-length: 9", Some(0), &[], "content-length: 0||"),
         ("PUT", "content-length: 1|transfer-encoding: chunked", Some(3), &["a", "bc"], "content-length: 3||abc"),
@@ -204,6 +213,7 @@ async fn request_framing_follows_the_body() {
         let body = Frames(frames.iter().map(frame).collect(), length);
         let mut request = Request::builder().method(method).uri("/p?q").body(body).unwrap();
         *request.headers_mut() = map(headers);
+
         let mut sent = Vec::new();
         let (encoder, _) = encode_head(&request, &mut sent);
         if encoder != Encoder::Length(0) {
@@ -212,6 +222,7 @@ async fn request_framing_follows_the_body() {
                 sent.extend(b" failed");
             }
         }
-        assert_eq!(String::from_utf8(sent).unwrap().replace("\r\n", "|"), format!("{method} /p?q HTTP/1.1|{expect}"));
+
+        assert_eq!(String::from_utf8(sent).unwrap().replace("\r\n", "|"), format!("{method} /p?q HTTP/1.1|{expected}"));
     }
 }

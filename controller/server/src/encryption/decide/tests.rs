@@ -24,17 +24,20 @@ struct World {
 
 impl World {
     /// Creates servers of which the first `with` have the cluster's keys and the others none.
-    fn new(servers: u64, with: u64) -> World {
+    fn new(servers: u64, with_keys: u64) -> World {
         let keys = EncryptionKeys::generate().unwrap();
-        let made = |id| {
+        let new_server = |id| {
             (
                 id,
-                Server { keys: if id <= with { keys.clone() } else { EncryptionKeys::default() }, ..Server::default() },
+                Server {
+                    keys: if id <= with_keys { keys.clone() } else { EncryptionKeys::default() },
+                    ..Server::default()
+                },
             )
         };
         World {
             records: KeyRecords::default(),
-            servers: (1..=servers).map(made).collect(),
+            servers: (1..=servers).map(new_server).collect(),
             leader: servers,
             prefixes: vec!["/secrets/".into()],
             stored: vec![None],
@@ -51,7 +54,8 @@ impl World {
             self.stored.sort();
             self.stored.dedup();
         }
-        let seen = KeySyncInput {
+
+        let input = KeySyncInput {
             me,
             leads: self.leader == me,
             members: &members,
@@ -60,9 +64,10 @@ impl World {
             request_key: server.request.as_ref().map(KeyRequest::public),
             prefixes: &self.prefixes,
         };
-        let Some(act) = next(&seen) else { return false };
+        let Some(action) = next(&input) else { return false };
+
         let records = &mut self.records;
-        match act {
+        match action {
             KeyAction::Take(id) => {
                 let given = records.given.remove(&(me, id)).unwrap();
                 server.keys.add(server.request.take().unwrap().decrypt(&given).unwrap());
@@ -149,8 +154,8 @@ fn converges_on_one_key_from_any_state() {
     for seed in 0..50 {
         // A single server; one with joined servers; an older cluster without keys; one where a server lost its key
         // file.
-        for (servers, with) in [(1, 1), (3, 3), (1, 0), (3, 0), (3, 2), (3, 1)] {
-            let mut world = World::new(servers, with);
+        for (servers, with_keys) in [(1, 1), (3, 3), (1, 0), (3, 0), (3, 2), (3, 1)] {
+            let mut world = World::new(servers, with_keys);
             world.settle(seed);
             world.assert_done();
         }
@@ -163,11 +168,13 @@ fn rotation_waits_for_down_but_not_removed_servers() {
         let mut world = World::new(3, 3);
         world.settle(seed);
         let old = world.assert_done();
+
         world.servers.get_mut(&2).unwrap().away = true;
         let new = world.rotate(1);
         world.settle(seed);
         assert!(!world.records.plan.as_ref().unwrap().in_use, "a server is away that could not read it");
         assert_eq!(world.servers[&1].keys.current, Some(old));
+
         if seed % 2 == 0 {
             world.servers.get_mut(&2).unwrap().away = false;
         } else {
@@ -176,6 +183,7 @@ fn rotation_waits_for_down_but_not_removed_servers() {
         world.settle(seed);
         assert_eq!(world.assert_done(), new);
         assert!(world.servers.values().all(|s| s.keys.contains(old)), "old snapshots stay readable");
+
         world.records.plan.as_mut().unwrap().forgotten.push(old);
         world.settle(seed);
         assert!(world.servers.values().all(|s| !s.keys.contains(old)));
@@ -189,12 +197,14 @@ fn server_with_old_keys_catches_up_before_writing() {
         let mut world = World::new(3, 3);
         world.settle(seed);
         let before = world.servers[&1].keys.clone();
+
         let new = world.rotate(1);
         world.settle(seed);
         if seed % 2 == 0 {
             world.records.plan.as_mut().unwrap().forgotten.extend(before.current);
             world.settle(seed);
         }
+
         world.servers.insert(4, Server { keys: before, ..Server::default() });
         assert!(!follows(world.records.plan.as_ref(), &world.servers[&4].keys));
         world.settle(seed);
@@ -207,11 +217,13 @@ fn key_request_survives_restart() {
     let mut world = World::new(3, 3);
     world.settle(0);
     world.rotate(1);
+
     // Run until the response, which the restarted server can no longer decrypt.
     while !world.records.given.keys().any(|(member, _)| *member == 2) {
         let moved = [2, 1].iter().fold(false, |moved, id| moved | world.step(*id));
         assert!(moved, "{:?}", world.records);
     }
+
     world.servers.get_mut(&2).unwrap().request = None;
     world.settle(0);
     world.assert_done();
@@ -221,6 +233,7 @@ fn key_request_survives_restart() {
 fn encrypts_newly_listed_resource() {
     let mut world = World::new(1, 1);
     world.settle(0);
+
     world.prefixes.push("/configmaps/".into());
     world.stored.push(None);
     world.settle(0);
@@ -232,10 +245,12 @@ fn a_key_that_no_server_has_is_replaced() {
     let mut world = World::new(3, 3);
     world.settle(0);
     let lost = world.assert_done();
+
     world.stored = vec![None];
     for server in world.servers.values_mut() {
         server.keys = EncryptionKeys::default();
     }
+
     world.settle(0);
     assert_ne!(world.assert_done(), lost);
 }

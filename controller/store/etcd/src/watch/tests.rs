@@ -74,6 +74,7 @@ async fn multiplexed_watches_receive_only_their_events() {
         changes.push(("a", client.put("a", vec![1; i]).await, false));
         changes.push(("ab", client.put("ab", vec![2; 9]).await, false));
     }
+
     let middle = changes[300].1;
     let last = client.store.revision();
     let watch = |key: &str, end: &str, from: Revision| pb::WatchCreateRequest {
@@ -84,6 +85,7 @@ async fn multiplexed_watches_receive_only_their_events() {
     };
     let filter = |f: FilterType, create| pb::WatchCreateRequest { filters: vec![f as i32], ..create };
     let fragment = |create| pb::WatchCreateRequest { fragment: true, ..create };
+
     let creates = [
         watch("a", "", 1),
         watch("a", "", middle),
@@ -94,6 +96,7 @@ async fn multiplexed_watches_receive_only_their_events() {
         watch("a", "", last + 50),
         watch("ab", "", 0),
     ];
+
     for create in &creates {
         client.create(create.clone()).await;
     }
@@ -106,13 +109,15 @@ async fn multiplexed_watches_receive_only_their_events() {
             changes.push(("ab", client.put("ab", vec![3; 9]).await, false));
         }
     }
+
     client.wait_created(creates.len() as i64).await;
     for key in ["a", "ab"] {
         changes.push((key, client.put(key, Vec::new()).await, false));
         changes.push((key, client.store.txn(Txn::of(Op::delete(key))).await.unwrap().revision, true));
         changes.push((key, client.put(key, Vec::new()).await, false));
     }
-    let expect = |create: &pb::WatchCreateRequest| -> Vec<Revision> {
+
+    let expected_revisions = |create: &pb::WatchCreateRequest| -> Vec<Revision> {
         let wanted = |(key, revision, deleted): &&(&str, Revision, bool)| {
             let without = if *deleted { FilterType::Nodelete } else { FilterType::Noput };
             (create.range_end == "b" || create.key == *key)
@@ -121,14 +126,16 @@ async fn multiplexed_watches_receive_only_their_events() {
         };
         changes.iter().filter(wanted).map(|(_, revision, _)| *revision).collect()
     };
-    let expected: Vec<_> = creates.iter().map(expect).collect();
+    let expected: Vec<_> = creates.iter().map(expected_revisions).collect();
     let ends = expected.iter().enumerate().map(|(id, revisions)| (id as i64, *revisions.last().unwrap())).collect();
+
     let received = client.received(&ends).await;
-    for (id, (create, expect)) in creates.iter().zip(expected).enumerate() {
+    for (id, (create, revisions)) in creates.iter().zip(expected).enumerate() {
         let received = &received[&(id as i64)];
         // The server chooses where such a watch starts; no later event may be missing.
-        let expect = if create.start_revision == 0 { &expect[expect.len() - received.len()..] } else { &expect[..] };
-        assert_eq!(received, expect, "{create:?}");
+        let revisions =
+            if create.start_revision == 0 { &revisions[revisions.len() - received.len()..] } else { &revisions[..] };
+        assert_eq!(received, revisions, "{create:?}");
     }
 }
 
@@ -136,21 +143,26 @@ async fn multiplexed_watches_receive_only_their_events() {
 async fn stalled_client_misses_no_events() {
     let mut client = client(EtcdSettings::default()).await;
     for (key, end) in [("slow", ""), ("slow", ""), ("a", "z")] {
-        let (key, range_end) = (key.into(), end.into());
+        let key = key.into();
+        let range_end = end.into();
         client.create(pb::WatchCreateRequest { key, range_end, ..Default::default() }).await;
     }
     client.wait_created(3).await;
+
     let first = client.put("slow", Vec::new()).await;
     let received = client.received(&(0..3).map(|id| (id, first)).collect()).await;
     assert!(received.values().all(|received| received[..] == [first]));
+
     // More than the flow control windows, the chunks and the queue hold together.
     let mut revisions = Vec::new();
     for _ in 0..6000 {
         revisions.push(client.put("slow", vec![7; 1500]).await);
     }
+
     let last = *revisions.last().unwrap();
     let received = client.received(&(0..3).map(|id| (id, last)).collect()).await;
     assert!(received.values().all(|received| *received == revisions));
+
     client
         .requests
         .send(pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(Default::default())) })

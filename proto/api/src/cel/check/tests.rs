@@ -12,37 +12,38 @@ fn names() -> Declarations<'static> {
 
 #[test]
 fn infers_result_types() {
-    let check = |text: &str, expect: &str| {
+    for (text, expected) in [
+        ("object.spec.replicas + variables.n", "int"),
+        ("object.spec.args.map(a, a.size())", "list(int)"),
+        ("object.spec.args.filter(a, a != '')", "list(string)"),
+        ("object.spec.args.all(a, a.startsWith('-')) && has(object.spec.paused)", "bool"),
+        ("object.spec.args.exists_one(a, a == '')", "bool"),
+        ("object.labels.all(name, value, name != value)", "bool"),
+        ("object.labels['a'] + 'b'", "string"),
+        ("object.?spec.replicas.orValue(3)", "int"),
+        ("object.any.other + 1", "int"),
+        ("free.all(x, x > 1) ? 'a' : 'b'", "string"),
+        ("free ? free : 'b'", "dyn"),
+        ("url('/a').getQuery()['b']", "dyn"),
+        ("quantity('1').add(1).compareTo(quantity('2'))", "int"),
+        ("object.?labels[?'a'].orValue('') == free.?a.b[?0].orValue('')", "bool"),
+        ("{'a': 1}", "map(string, int)"),
+        ("Object{spec: Object.spec{replicas: 3}}", "Object"),
+        ("[JSONPatch{op: 'add', path: '/a', value: 1}]", "list(JSONPatch)"),
+        ("null", "null"),
+        ("optional.of(1)", "optional_type(int)"),
+        ("math.greatest(1, 2) + [math.ceil(1.5)].size()", "int"),
+    ] {
         let found = crate::cel::compile_typed(text, &names()).map(|(_, found)| found.to_string());
-        assert_eq!(found.as_deref(), Ok(expect), "{text}");
-    };
-    check("object.spec.replicas + variables.n", "int");
-    check("object.spec.args.map(a, a.size())", "list(int)");
-    check("object.spec.args.filter(a, a != '')", "list(string)");
-    check("object.spec.args.all(a, a.startsWith('-')) && has(object.spec.paused)", "bool");
-    check("object.spec.args.exists_one(a, a == '')", "bool");
-    check("object.labels.all(name, value, name != value)", "bool");
-    check("object.labels['a'] + 'b'", "string");
-    check("object.?spec.replicas.orValue(3)", "int");
-    check("object.any.other + 1", "int");
-    check("free.all(x, x > 1) ? 'a' : 'b'", "string");
-    check("free ? free : 'b'", "dyn");
-    check("url('/a').getQuery()['b']", "dyn");
-    check("quantity('1').add(1).compareTo(quantity('2'))", "int");
-    check("object.?labels[?'a'].orValue('') == free.?a.b[?0].orValue('')", "bool");
-    check("{'a': 1}", "map(string, int)");
-    check("Object{spec: Object.spec{replicas: 3}}", "Object");
-    check("[JSONPatch{op: 'add', path: '/a', value: 1}]", "list(JSONPatch)");
-    check("null", "null");
-    check("optional.of(1)", "optional_type(int)");
-    check("math.greatest(1, 2) + [math.ceil(1.5)].size()", "int");
+        assert_eq!(found.as_deref(), Ok(expected), "{text}");
+    }
 }
 
 #[test]
 fn reports_errors_with_positions() {
-    let check = |text: &str, expect: &str| {
+    let check = |text: &str, expected: &str| {
         let found = crate::cel::compile_typed(text, &names()).map(|(_, found)| found.to_string());
-        assert_eq!(found.as_ref().map_err(String::as_str), Err(expect), "{text}");
+        assert_eq!(found.as_ref().map_err(String::as_str), Err(expected), "{text}");
     };
     check(
         "objekt.a == 1",
@@ -52,18 +53,22 @@ fn reports_errors_with_positions() {
         "true &&\nobject.spec.none == 1",
         "ERROR: <input>:2:12: undefined field 'none'\n | object.spec.none == 1\n | ...........^",
     );
-    let told = "ERROR: <input>:1:22: found no matching overload for '_+_' applied to '(int, string)'\n \
+
+    let message = "ERROR: <input>:1:22: found no matching overload for '_+_' applied to '(int, string)'\n \
         | object.spec.replicas + 'a'\n | .....................^";
-    check("object.spec.replicas + 'a'", told);
-    let told = "ERROR: <input>:1:13: invalid matches argument\n | 'a'.matches('[')\n | ............^";
-    check("'a'.matches('[')", told);
-    let told = "ERROR: <input>:1:5: undeclared reference to 'none' (in container '')\n | none(1)\n | ....^";
-    check("none(1)", told);
+    check("object.spec.replicas + 'a'", message);
+
+    let message = "ERROR: <input>:1:13: invalid matches argument\n | 'a'.matches('[')\n | ............^";
+    check("'a'.matches('[')", message);
+
+    let message = "ERROR: <input>:1:5: undeclared reference to 'none' (in container '')\n | none(1)\n | ....^";
+    check("none(1)", message);
 }
 
 /// A CRD schema with one field of each type.
 fn declared() -> crate::cel::Declared {
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let list = |item: &Value| json!({"type": "array", "items": item});
     let map = |value: &Value| json!({"type": "object", "additionalProperties": value});
     let object = |properties: Value| json!({"type": "object", "properties": properties});
@@ -71,6 +76,7 @@ fn declared() -> crate::cel::Declared {
     let pair = object(json!({"k": text, "v": text, "v2": text, "k.": text}));
     let free = json!({"x-kubernetes-preserve-unknown-fields": true});
     let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"known": number}});
+
     let schema = object(json!({
         "int": number, "double": {"type": "number"}, "text": text, "other": text, "bytes": format("byte"), "flag": {"type": "boolean"},
         "wait": format("duration"), "day": format("date"), "at": format("date-time"), "choice": {"type": "string", "enum": ["a", "b"]},
@@ -87,6 +93,7 @@ fn declared() -> crate::cel::Declared {
 fn accepts_rules_that_upstream_accepts() {
     let declared = declared();
     let names = vec![("self".to_string(), declared.kind()), ("oldSelf".to_string(), declared.kind())];
+
     for rule in [
         "self.int == self.int && self.int != 9223372036854775807 && type(self.int) == int && self.int + 1 == 2 + 1",
         "double(self.int) < self.double && self.int < int(self.double) && type(self.double) == double && self.double == 1.0",
@@ -126,8 +133,8 @@ fn accepts_rules_that_upstream_accepts() {
         "self.maps['x']['y'] == 'b' && self.objects['k'].v == 'c' && self.lists[0].exists(e, e.k == '3' && e.v == 'i')",
         "self == oldSelf && self.a1 == oldSelf.a1 && self.pairs.all(p, p in oldSelf.pairs)",
     ] {
-        let found = crate::cel::BatchCompiler::enter(|room| {
-            room.analyze(rule, &names, &declared).map(|found| found.kind.to_string())
+        let found = crate::cel::BatchCompiler::enter(|compiler| {
+            compiler.analyze(rule, &names, &declared).map(|found| found.kind.to_string())
         });
         assert_eq!(found.flatten().as_deref(), Ok("bool"), "{rule}");
     }

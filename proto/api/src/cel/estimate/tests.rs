@@ -29,7 +29,8 @@ fn object() -> Value {
 fn cost(schema: &Value, rule: &str) -> u64 {
     let root = Declared::read(schema, false).expect("a schema");
     let names = ["self", "oldSelf"].map(|name| (name.to_string(), root.kind())).into();
-    let found = BatchCompiler::enter(|room| room.analyze(rule, &names, &root).map(|written| written.cost_max));
+    let found =
+        BatchCompiler::enter(|compiler| compiler.analyze(rule, &names, &root).map(|analysis| analysis.cost_max));
     found.flatten().unwrap_or_else(|why| panic!("{rule}: {why}"))
 }
 
@@ -46,10 +47,11 @@ fn limited(mut schema: Value, max: u64) -> Value {
 
 #[test]
 fn estimates_match_upstream() {
-    let check = |schema: Value, rule: &str, expect: u64, max: u64, expect_limited: u64| {
-        assert_eq!(cost(&schema, rule), expect, "{schema} {rule}");
+    let check = |schema: Value, rule: &str, expected: u64, max: u64, expect_limited: u64| {
+        assert_eq!(cost(&schema, rule), expected, "{schema} {rule}");
         assert_eq!(cost(&limited(schema.clone(), max), rule), expect_limited, "{schema} with {max}: {rule}");
     };
+
     let all = "self.all(x, true)";
     check(list(plain("number")), all, 4_718_591, 10, 32);
     check(list(plain("string")), all, 3_145_727, 20, 62);
@@ -94,23 +96,27 @@ fn estimates_match_upstream() {
 #[test]
 fn nested_size_limits_apply() {
     let text = |max: Option<u64>| max.map_or(plain("string"), |max| limited(plain("string"), max));
-    let check = |schema: Value, rule: &str, expect: u64| assert_eq!(cost(&schema, rule), expect, "{schema} {rule}");
+    let check = |schema: Value, rule: &str, expected: u64| assert_eq!(cost(&schema, rule), expected, "{schema} {rule}");
+
     check(list(plain("string")), "self.join(' ') == 'aa bb'", 329_853_068_905);
     check(limited(list(text(Some(10))), 10), "self.join(' ') == 'aa bb'", 43);
     check(list(plain("string")), "self.isSorted() == true", 329_854_432_052);
     check(limited(list(text(Some(10))), 10), "self.isSorted() == true", 52);
     check(map(plain("string")), "self.all(x, x.contains(self[x]))", 2_752_507);
     check(limited(map(text(Some(10))), 10), "self.all(x, x.contains(self[x]))", 72);
+
     let replacing = |max: Option<u64>| {
         let properties = json!({"str": text(max), "before": text(Some(2)), "after": text(Some(4))});
         json!({"type": "object", "properties": properties})
     };
     check(replacing(None), "self.str.replace(self.before, self.after) == 'does not matter'", 629_154);
     check(replacing(Some(4)), "self.str.replace(self.before, self.after) == 'does not matter'", 12);
+
     let splitting =
         |max: Option<u64>| json!({"type": "object", "properties": {"str": text(max), "separator": text(max)}});
     check(splitting(None), "self.str.split(self.separator) == []", 629_160);
     check(splitting(Some(10)), "self.str.split(self.separator) == []", 22);
+
     let choices = json!({"type": "string", "enum": ["A", "B", "C", "LongValue"]});
     check(choices.clone(), "self.contains('A')", 2);
     check(limited(choices, 1000), "self.contains('A')", 401);
@@ -124,11 +130,14 @@ fn nested_loops_multiply_cost() {
     assert_eq!(cost(&numbers, "self.all(x, self.all(y, self.all(z, true)))"), 3552);
     assert!(cost(&list(plain("number")), "self.all(x, self.all(y, true))") > 10_000_000);
     assert!(cost(&plain("string"), "['a', 'b'].all(x, ['c', 'd'].exists(y, x == y))") < 200);
+
     // A two-variable loop costs no more than a one-variable loop.
-    let (one, two) = ("self.all(i, self.size() > 1)", "self.all(i, v, self.size() > 1)");
+    let one = "self.all(i, self.size() > 1)";
+    let two = "self.all(i, v, self.size() > 1)";
     assert!(cost(&numbers, two) <= cost(&numbers, one));
     assert!(cost(&numbers, "self.exists_one(i, v, v > 1.0)") <= cost(&numbers, "self.exists_one(v, v > 1.0)"));
     assert!(cost(&numbers, "self.transformList(i, v, v) == []") <= cost(&numbers, "self.map(v, v) == []"));
+
     // The length of a number converted to a string is unknown.
     assert!(cost(&plain("integer"), "'a' + string(self) == ''") > 10_000_000);
     assert!(cost(&plain("integer"), "'a %d'.format([self]) == ''") < 100);

@@ -12,16 +12,18 @@ fn errors(schema: &Value, value: &Value) -> String {
 /// Each case has a schema for field `x`, a value and the expected errors.
 #[test]
 fn each_constraint_reports_upstream_message() {
-    let check = |schema: Value, x: Value, expect: &str| {
+    let check = |schema: Value, x: Value, expected: &str| {
         let root = json!({"type": "object", "properties": {"x": schema}});
-        assert_eq!(errors(&root, &json!({"x": x})), expect, "{schema} {x}");
+        assert_eq!(errors(&root, &json!({"x": x})), expected, "{schema} {x}");
     };
-    let of = |mut schema: Value, kind: &str| {
+
+    let typed = |mut schema: Value, kind: &str| {
         schema["type"] = kind.into();
         schema
     };
-    let text = |schema| of(schema, "string");
-    let root = |schema| of(schema, "integer");
+    let text = |schema| typed(schema, "string");
+    let integer = |schema| typed(schema, "integer");
+
     check(text(json!({})), json!(5), r#"x: Invalid value: "integer": x in body must be of type string: "integer""#);
     check(text(json!({})), json!(null), r#"x: Invalid value: "null": x in body must be of type string: "null""#);
     check(text(json!({"nullable": true})), json!(null), "");
@@ -43,37 +45,48 @@ fn each_constraint_reports_upstream_message() {
         json!("1.2.3"),
         r#"x: Invalid value: "1.2.3": x in body must be of type ipv4: "1.2.3""#,
     );
-    check(root(json!({"minimum": 1})), json!(0), "x: Invalid value: 0: x in body should be greater than or equal to 1");
+
     check(
-        root(json!({"minimum": 0, "exclusiveMinimum": true})),
+        integer(json!({"minimum": 1})),
+        json!(0),
+        "x: Invalid value: 0: x in body should be greater than or equal to 1",
+    );
+    check(
+        integer(json!({"minimum": 0, "exclusiveMinimum": true})),
         json!(0),
         "x: Invalid value: 0: x in body should be greater than 0",
     );
     check(
-        root(json!({"maximum": 10})),
+        integer(json!({"maximum": 10})),
         json!(11),
         "x: Invalid value: 11: x in body should be less than or equal to 10",
     );
-    check(root(json!({"multipleOf": 5})), json!(7), "x: Invalid value: 7: x in body should be a multiple of 5");
-    check(root(json!({})), json!(2.0), "");
+    check(integer(json!({"multipleOf": 5})), json!(7), "x: Invalid value: 7: x in body should be a multiple of 5");
+    check(integer(json!({})), json!(2.0), "");
     check(
-        root(json!({})),
+        integer(json!({})),
         json!(1.5),
         r#"x: Invalid value: "number": x in body must be of type integer: "number"; <nil>: Invalid value: "": Checked value must be of type integer (default format) in x"#,
     );
     check(
-        root(json!({"format": "int32"})),
+        integer(json!({"format": "int32"})),
         json!(4_294_967_296_i64),
         r#"<nil>: Invalid value: "": Checked value must be of type integer with format int32 in x"#,
     );
     check(
-        root(json!({"format": "int32", "maximum": 4_294_967_295_i64})),
+        integer(json!({"format": "int32", "maximum": 4_294_967_295_i64})),
         json!(5),
         r#"<nil>: Invalid value: "": Maximum boundary value must be of type integer with format int32 in x"#,
     );
-    let ios = json!({"x-kubernetes-int-or-string": true});
-    check(ios.clone(), json!("50%"), "");
-    check(ios, json!(1.5), r#"x: Invalid value: "number": x in body must be of type integer,string: "number""#);
+
+    let int_or_string = json!({"x-kubernetes-int-or-string": true});
+    check(int_or_string.clone(), json!("50%"), "");
+    check(
+        int_or_string,
+        json!(1.5),
+        r#"x: Invalid value: "number": x in body must be of type integer,string: "number""#,
+    );
+
     let list = |rest: Value| {
         let mut list = json!({"type": "array", "items": {"type": "integer"}});
         list.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
@@ -87,24 +100,28 @@ fn each_constraint_reports_upstream_message() {
         r#"x[0]: Invalid value: "string": x[0] in body must be of type integer: "string""#,
     );
     check(list(json!({"x-kubernetes-list-type": "set"})), json!([1, 2, 1]), "x[2]: Duplicate value: 1");
+
     let map = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "required": ["k"]}});
     check(map.clone(), json!([{"k": "a", "v": 1}, {"k": "a"}]), r#"x[1]: Duplicate value: {"k":"a"}"#);
     check(map, json!([{"v": 1}]), "x[0].k: Required value");
+
     let members = json!({"type": "object", "maxProperties": 2, "additionalProperties": {"type": "integer"}});
     check(members.clone(), json!({"a": 1, "b": 2, "c": 3}), "x: Too many: 3: must have at most 2 items");
     check(members, json!({"a": "x"}), r#"x.a: Invalid value: "string": x.a in body must be of type integer: "string""#);
+
     let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
     check(embedded, json!({"metadata": {}}), "x.apiVersion: Required value; x.kind: Required value");
 }
 
 #[test]
 fn compositions_report_closest_match() {
-    let check = |composition: Value, value: Value, expect: &str| {
+    let check = |composition: Value, value: Value, expected: &str| {
         let mut schema = json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": "string"}}});
         schema.as_object_mut().unwrap().extend(composition.as_object().unwrap().clone());
         let root = json!({"type": "object", "properties": {"x": schema}});
-        assert_eq!(errors(&root, &json!({"x": value})), expect, "{composition} {value}");
+        assert_eq!(errors(&root, &json!({"x": value})), expected, "{composition} {value}");
     };
+
     let both = || json!([{"required": ["a"]}, {"required": ["b"]}]);
     let nil = "<nil>: Invalid value: \"\": \"x\" must";
     check(json!({"oneOf": both()}), json!({"a": "1"}), "");
@@ -141,11 +158,13 @@ fn unchanged_values_are_ratcheted() {
         "a": {"type": "string", "maxLength": 1}, "b": {"type": "string", "maxLength": 1},
         "l": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item}}});
     let old = json!({"a": "long", "b": "long", "l": [{"k": "x", "v": 9}, {"k": "y", "v": 1}]});
-    let check = |new: Value, expect: &[&str]| {
+
+    let check = |new: Value, expected: &[&str]| {
         let mut errors = Vec::new();
         Constraints::read(&schema).check(&new, Some(&old), &mut errors);
-        assert_eq!(errors.iter().map(|e| e.field.as_str()).collect::<Vec<_>>(), expect, "{new}");
+        assert_eq!(errors.iter().map(|e| e.field.as_str()).collect::<Vec<_>>(), expected, "{new}");
     };
+
     check(old.clone(), &[]);
     check(json!({"a": "long", "b": "longer", "new": 1}), &["b"]);
     check(json!({"new": 1, "l": [{"k": "y", "v": 5}, {"k": "x", "v": 9}]}), &["l[0].v"]);
@@ -160,13 +179,15 @@ fn only_transition_rules_run_on_unchanged_values() {
         json!({"type": "object", "properties": {"phase": {"type": "string"}}, "x-kubernetes-validations": rules});
     let item = json!({"type": "object", "properties": {"spec": spec}});
     let schema = json!({"type": "object", "properties": {"spec": spec, "fleet": {"type": "array", "items": item}}});
-    let check = |before: &str, after: &str, expect: &[&str]| {
+
+    let check = |before: &str, after: &str, expected: &[&str]| {
         let object =
             |phase: &str, n: i64| json!({"n": n, "spec": {"phase": phase}, "fleet": [{"spec": {"phase": "Adrift"}}]});
         let mut errors = Vec::new();
         Constraints::read(&schema).check(&object(after, 2), Some(&object(before, 1)), &mut errors);
-        assert_eq!(errors.iter().map(|e| e.detail.as_str()).collect::<Vec<_>>(), expect, "{before} {after}");
+        assert_eq!(errors.iter().map(|e| e.detail.as_str()).collect::<Vec<_>>(), expected, "{before} {after}");
     };
+
     check("Up", "Up", &[]);
     check("Adrift", "Adrift", &[]);
     check("Up", "Adrift", &["late"]);
@@ -184,8 +205,9 @@ fn exponential_schema_terminates() {
             break;
         }
     }
-    let told = errors(&schema, &json!({}));
-    assert!(told.len() < 10_000_000, "{}", told.len());
+
+    let messages = errors(&schema, &json!({}));
+    assert!(messages.len() < 10_000_000, "{}", messages.len());
 }
 
 /// Parsing and validation terminate without a panic for any schema.
@@ -218,15 +240,18 @@ fn malformed_schemas_are_ignored() {
 #[test]
 fn rules_name_map_keys_in_brackets_and_set_items_are_not_ratcheted() {
     let ruled = json!({"type": "string", "x-kubernetes-validations": [{"rule": "self != 'bad'"}]});
-    let check = |x: Value, new: Value, old: Value, expect: &str| {
+
+    let check = |x: Value, new: Value, old: Value, expected: &str| {
         let mut errors = Vec::new();
         let schema = json!({"type": "object", "properties": {"x": x}});
         Constraints::read(&schema).check(&json!({"x": new}), Some(&json!({"x": old})), &mut errors);
-        assert_eq!(errors.first().map(|error| error.field.as_str()), Some(expect), "{x}");
+        assert_eq!(errors.first().map(|error| error.field.as_str()), Some(expected), "{x}");
     };
+
     let map = |values: &Value| json!({"type": "object", "additionalProperties": values});
     let set = |items: &Value| json!({"type": "array", "x-kubernetes-list-type": "set", "items": items});
     let listed = json!({"type": "string", "enum": ["good"]});
+
     check(map(&ruled), json!({"foo": "bad"}), json!({}), "x[foo]");
     check(map(&listed), json!({"foo": "bad"}), json!({}), "x.foo");
     for items in [ruled, listed] {

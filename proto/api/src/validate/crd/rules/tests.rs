@@ -11,13 +11,14 @@ fn errors(schema: &Value) -> Vec<(String, String)> {
 }
 
 /// Asserts one error with this path and message fragment, or none.
-fn expect(schema: &Value, expect: Option<(&str, &str)>) {
-    let told = errors(schema);
-    match expect {
-        None => assert_eq!(told, [], "{schema}"),
+fn assert_error(schema: &Value, expected: Option<(&str, &str)>) {
+    let reported = errors(schema);
+    match expected {
+        None => assert_eq!(reported, [], "{schema}"),
         Some((place, message)) => {
-            let is_told = told.len() == 1 && told[0].0 == format!("s{place}") && told[0].1.contains(message);
-            assert!(is_told, "{schema}: {told:?}");
+            let is_reported =
+                reported.len() == 1 && reported[0].0 == format!("s{place}") && reported[0].1.contains(message);
+            assert!(is_reported, "{schema}: {reported:?}");
         }
     }
 }
@@ -50,8 +51,9 @@ const AT: &str = ".properties[spec].x-kubernetes-validations[0]";
 fn rules_are_typed_by_their_schema() {
     let check = |rule: &str, message: Option<&str>| {
         let path = format!("{AT}.rule");
-        expect(&with_rule(json!({"rule": rule})), message.map(|message| (path.as_str(), message)));
+        assert_error(&with_rule(json!({"rule": rule})), message.map(|message| (path.as_str(), message)));
     };
+
     check("self.count > 1 && self.name.startsWith('a') && !has(self.inner.a__dash__b)", None);
     check("self.__namespace__ != '' && self.namespace != ''", None);
     check("self.size == 1 || self.size == '10%' || int(self.size) > 1", None);
@@ -61,6 +63,7 @@ fn rules_are_typed_by_their_schema() {
     check("self.inner == oldSelf.inner && self.count == null && self.count < 1.5", None);
     check("self.?name.orValue('x') == 'y' && self.?inner.?a__dash__b.orValue(true)", None);
     check("type(self.count) == int && dyn(self.count) == 'a'", None);
+
     check("self.none == 1", Some("compilation failed: ERROR: <input>:1:5: undefined field 'none'"));
     check("has(self.none)", Some("undefined field 'none'"));
     check("self.free.a == 1", Some("undefined field 'free'"));
@@ -75,6 +78,7 @@ fn rules_are_typed_by_their_schema() {
     check("other.name == ''", Some("undeclared reference to 'other'"));
     check("self.count", Some("cel expression must evaluate to a bool"));
     check("self.count +", Some("compilation failed: "));
+
     let message = r#"Invalid value: {"Rule":"self.count","Message":"","MessageExpression":"","Reason":null,"FieldPath":"","OptionalOldSelf":null}: cel"#;
     check("self.count", Some(message));
 }
@@ -84,12 +88,13 @@ fn root_objects_expose_name_fields() {
     let check = |rule: &str, message: Option<&str>| {
         let rules = json!([{"rule": rule}]);
         let root = json!({"type": "object", "x-kubernetes-validations": rules, "properties": {"metadata": {"type": "object"}}});
-        expect(&root, message.map(|message| (".x-kubernetes-validations[0].rule", message)));
+        assert_error(&root, message.map(|message| (".x-kubernetes-validations[0].rule", message)));
         let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,
             "x-kubernetes-validations": rules});
         let within = json!({"type": "object", "properties": {"e": embedded}});
-        expect(&within, message.map(|message| (".properties[e].x-kubernetes-validations[0].rule", message)));
+        assert_error(&within, message.map(|message| (".properties[e].x-kubernetes-validations[0].rule", message)));
     };
+
     check("self.metadata.name.startsWith('a') && self.kind != '' && self.apiVersion != ''", None);
     check("has(self.metadata.generateName)", None);
     check("has(self.metadata.labels)", Some("undefined field 'labels'"));
@@ -99,8 +104,9 @@ fn root_objects_expose_name_fields() {
 fn validates_rule_fields() {
     let check = |rule: Value, expected: Option<(&str, &str)>| {
         let expected = expected.map(|(key, message)| (format!("{AT}.{key}"), message));
-        expect(&with_rule(rule), expected.as_ref().map(|(path, message)| (path.as_str(), *message)));
+        assert_error(&with_rule(rule), expected.as_ref().map(|(path, message)| (path.as_str(), *message)));
     };
+
     check(json!({"rule": "true", "reason": "FieldValueInvalid", "fieldPath": ".inner['a-b']"}), None);
     check(json!({"rule": " "}), Some(("rule", "Required value: rule is not specified")));
     check(json!({"rule": "true ||\ntrue"}), Some(("message", "must be specified if rule contains line breaks")));
@@ -122,6 +128,7 @@ fn validates_rule_fields() {
         json!({"rule": "true", "messageExpression": "self.none"}),
         Some(("messageExpression", "messageExpression compilation failed: ERROR: <input>:1:5: undefined field 'none'")),
     );
+
     check(json!({"rule": "self.name == oldSelf.name"}), None);
     check(json!({"rule": "oldSelf.hasValue() || self.name != ''", "optionalOldSelf": true}), None);
     check(json!({"rule": "oldSelf.name.orValue('') == ''", "optionalOldSelf": true}), None);
@@ -140,10 +147,12 @@ fn old_self_requires_correlatable_items() {
         list["type"] = "array".into();
         list["maxItems"] = 5.into();
         list["items"] = item;
+
         let schema = json!({"type": "object", "properties": {"l": list}});
         let message = "Invalid value: \"self.k == oldSelf.k\": oldSelf cannot be used on the uncorrelatable portion of the schema within s.properties[l]";
-        expect(&schema, expected.map(|place| (place, message)));
+        assert_error(&schema, expected.map(|place| (place, message)));
     };
+
     let path = ".properties[l].items.x-kubernetes-validations[0].rule";
     check(json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]}), None);
     check(json!({"x-kubernetes-list-type": "atomic"}), Some(path));
@@ -155,34 +164,41 @@ fn old_self_requires_correlatable_items() {
 fn enforces_cost_budget() {
     let text = |rules: Value| json!({"type": "string", "x-kubernetes-validations": rules});
     let list = |items: Value| json!({"type": "array", "items": items});
-    let of = |schema: Value| json!({"type": "object", "properties": {"x": schema}});
+    let object_with = |schema: Value| json!({"type": "object", "properties": {"x": schema}});
     let rule = |rule: &str| json!([{"rule": rule}]);
-    expect(&of(text(rule("self.contains('a') && self.matches('^a+$')"))), None);
+
+    assert_error(&object_with(text(rule("self.contains('a') && self.matches('^a+$')"))), None);
+
     let path = ".properties[x].items.x-kubernetes-validations[0].rule";
     // Both the number of strings and their length are bounded only by the request size.
-    let told = errors(&of(list(text(rule("self.contains('a')")))));
-    let places: Vec<&str> = told.iter().map(|(place, _)| place.trim_start_matches('s')).collect();
-    assert_eq!(places, [path, path, ""], "{told:?}");
+    let reported = errors(&object_with(list(text(rule("self.contains('a')")))));
+    let places: Vec<&str> = reported.iter().map(|(place, _)| place.trim_start_matches('s')).collect();
+    assert_eq!(places, [path, path, ""], "{reported:?}");
     assert!(
-        told[0].1.starts_with("Forbidden: estimated rule cost exceeds budget by factor of more than 100x"),
-        "{told:?}"
+        reported[0].1.starts_with("Forbidden: estimated rule cost exceeds budget by factor of more than 100x"),
+        "{reported:?}"
     );
     assert!(
-        told[2].1.contains("x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema exceeds")
+        reported[2]
+            .1
+            .contains("x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema exceeds")
     );
+
     let mut limited = list(text(rule("self.contains('a')")));
     limited["maxItems"] = 10.into();
-    expect(&of(limited), None);
+    assert_error(&object_with(limited), None);
+
     // The length of a number converted to a string is unknown.
-    let told =
+    let reported =
         super::tests::errors(&with_rule(json!({"rule": "true", "messageExpression": "'got ' + string(self.count)"})));
-    assert_eq!(told[0].0, format!("s{AT}.messageExpression"));
-    assert!(told[0].1.starts_with("Forbidden: estimated messageExpression cost exceeds budget"), "{told:?}");
+    assert_eq!(reported[0].0, format!("s{AT}.messageExpression"));
+    assert!(reported[0].1.starts_with("Forbidden: estimated messageExpression cost exceeds budget"), "{reported:?}");
+
     // Each rule is within its limit, but the total is not.
     let texts = vec![json!({"rule": "self.matches('^[a-z0-9]+([-a-z0-9]*[a-z0-9]+)?$')"}); 60];
-    let told = super::tests::errors(&of(text(json!(texts))));
-    assert_eq!(told.len(), 5, "{told:?}");
-    assert!(told[0].1.contains("contributed to estimated rule cost total exceeding cost limit"), "{told:?}");
+    let reported = super::tests::errors(&object_with(text(json!(texts))));
+    assert_eq!(reported.len(), 5, "{reported:?}");
+    assert!(reported[0].1.contains("contributed to estimated rule cost total exceeding cost limit"), "{reported:?}");
 }
 
 #[test]
@@ -190,7 +206,7 @@ fn rejects_rules_on_untyped_values() {
     let unseen = json!({"type": "array", "items": {"x-kubernetes-preserve-unknown-fields": true},
         "x-kubernetes-validations": [{"rule": "self.size() < 5"}]});
     let schema = json!({"type": "object", "properties": {"x": unseen}});
-    expect(
+    assert_error(
         &schema,
         Some((".properties[x].x-kubernetes-validations", "Internal error: internal error: failed to construct")),
     );
@@ -204,6 +220,7 @@ fn pathological_rules_terminate() {
         // Errors quote the rule and its source line.
         assert!(size < 100_000 + 3 * schema.to_string().len(), "{size}");
     };
+
     let rule = |rule: String| check(&with_rule(json!({"rule": rule})));
     rule(vec!["self.name != 'a'"; 500].join(" && "));
     rule(vec!["none(a)"; 1000].join(" && "));
@@ -213,15 +230,18 @@ fn pathological_rules_terminate() {
     rule(format!("self{}", ".name".repeat(5000)));
     rule("x".repeat(200_000));
     rule(format!("[1]{}.size() > 0", ".map(a, {a: a})".repeat(60)));
+
     let wrong = json!([{"rule": "self.none == 1"}]);
     let mut deep = json!({"type": "string", "x-kubernetes-validations": wrong});
     for _ in 0..60 {
         deep = json!({"type": "object", "properties": {"a b": deep}, "x-kubernetes-validations": wrong});
     }
     check(&deep);
+
     let limits = json!({"type": "array", "maxItems": i64::MAX, "items": {"type": "string", "maxLength": i64::MAX,
         "x-kubernetes-validations": [{"rule": "self.matches(self) && self.replace('', self) != ''"}]}});
     check(&json!({"type": "object", "properties": {"x": limits}}));
+
     let limits = json!({"type": "array", "maxItems": -5, "items": {"type": "string", "maxLength": 1.5e300}});
     check(
         &json!({"type": "object", "properties": {"x": limits}, "x-kubernetes-validations": [{"rule": "self.x == []"}]}),

@@ -2,31 +2,34 @@
 
 use super::*;
 
-fn written(section: &str, name: &str, json: &str) -> Result<Vec<u8>, String> {
+fn encode(section: &str, name: &str, json: &str) -> Result<Vec<u8>, String> {
     let mut writer = Writer::default();
-    let of = table::of_kind(section, name).ok_or_else(|| format!("no {name}"))?;
-    writer.object(of, json.as_bytes()).map_err(|error| error.to_string())?;
+    let value_type = table::of_kind(section, name).ok_or_else(|| format!("no {name}"))?;
+    writer.object(value_type, json.as_bytes()).map_err(|error| error.to_string())?;
     assert!(writer.parts.is_empty());
     Ok(writer.out)
 }
 
 #[test]
 fn output_matches_go() {
-    let check = |(section, name): (&str, &str), json: &str, expect: &[u8]| {
-        assert_eq!(written(section, name, json).as_deref(), Ok(expect), "{name} {json}");
+    let check = |(section, name): (&str, &str), json: &str, expected: &[u8]| {
+        assert_eq!(encode(section, name, json).as_deref(), Ok(expected), "{name} {json}");
     };
+
     // Fields are ordered by number, and non-pointer fields are written even when empty.
     check(("v1", "EnvVar"), r#"{"value":"b","name":"a"}"#, b"\x0a\x01a\x12\x01b");
     check(("v1", "EnvVar"), "{}", b"\x0a\0\x12\0");
     check(("v1", "SecretKeySelector"), r#"{"key":"k","name":"n"}"#, b"\x0a\x03\x0a\x01n\x12\x01k");
     check(("v1", "SecretKeySelector"), r#"{"optional":false}"#, b"\x0a\x02\x0a\0\x12\0\x18\0");
+
     // Negative numbers always take ten bytes.
-    let below = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+    let minus_one = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     check(
         ("meta", "DeleteOptions"),
         r#"{"gracePeriodSeconds":-1,"ignoreStoreReadErrorWithClusterBreakingPotential":true}"#,
-        &[&below[..], b"\x30\x01"].concat(),
+        &[&minus_one[..], b"\x30\x01"].concat(),
     );
+
     let port = b"\x0a\0\x12\x06\x08\0\x10\x50\x1a\0\x1a\0\x22\0";
     check(("v1", "HttpGetAction"), r#"{"port":80}"#, port);
 }
@@ -34,15 +37,18 @@ fn output_matches_go() {
 #[test]
 fn scalars_have_their_messages() {
     // Encodes one JSON value as field 1 of a message.
-    let check = |of: Type, shape: Shape, json: &str, expect: &[u8]| {
-        let field = Field { number: 1, name: "f", shape, field_type: of, zero: Zero::Value };
+    let check = |value_type: Type, shape: Shape, json: &str, expected: &[u8]| {
+        let field = Field { number: 1, name: "f", shape, field_type: value_type, zero: Zero::Value };
         let mut writer = Writer::default();
         let field: &'static Field = Box::leak(Box::new(field));
         let content = Content { writer: &mut writer, number: 1, field, is_entry: false };
+
         content.deserialize(&mut skiff_json::Deserializer::from_str(json)).unwrap();
-        assert_eq!(writer.out, expect, "{of:?} {json}");
+        assert_eq!(writer.out, expected, "{value_type:?} {json}");
     };
-    let (time, micro) = (Type::Time { micro: false }, Type::Time { micro: true });
+
+    let time = Type::Time { micro: false };
+    let micro = Type::Time { micro: true };
     check(time, Shape::One, r#""1970-01-01T00:00:09Z""#, b"\x0a\x04\x08\x09\x10\0");
     check(micro, Shape::One, r#""1970-01-01T00:00:09.000001Z""#, b"\x0a\x05\x08\x09\x10\xe8\x07");
     check(time, Shape::One, "null", b"");
@@ -63,12 +69,14 @@ fn scalars_have_their_messages() {
 /// A stored value of the wrong type must not break a list.
 #[test]
 fn wrong_type_is_treated_as_unset() {
-    let check = |name: &str, json: &str, expect: &[u8]| {
-        assert_eq!(written("v1", name, json).as_deref(), Ok(expect), "{name} {json}");
+    let check = |name: &str, json: &str, expected: &[u8]| {
+        assert_eq!(encode("v1", name, json).as_deref(), Ok(expected), "{name} {json}");
     };
-    for odd in ["7", "true", "1.5", "18446744073709551615", r#"["a",["b"]]"#, r#"{"a":{"b":1}}"#] {
-        check("EnvVar", &format!(r#"{{"name":{odd},"value":"b"}}"#), b"\x0a\0\x12\x01b");
+
+    for wrong_value in ["7", "true", "1.5", "18446744073709551615", r#"["a",["b"]]"#, r#"{"a":{"b":1}}"#] {
+        check("EnvVar", &format!(r#"{{"name":{wrong_value},"value":"b"}}"#), b"\x0a\0\x12\x01b");
     }
+
     check("SecretKeySelector", r#"{"key":"k","optional":"odd"}"#, b"\x0a\x02\x0a\0\x12\x01k");
-    assert!(written("v1", "EnvVar", "[]").is_err(), "no object at all");
+    assert!(encode("v1", "EnvVar", "[]").is_err(), "no object at all");
 }
