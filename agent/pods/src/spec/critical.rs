@@ -22,7 +22,7 @@ pub fn is_static(pod: &Pod) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_json::{Value, json};
+    use skiff_json::json;
 
     #[test]
     fn pod_is_critical_by_priority_or_source() {

@@ -33,7 +33,7 @@ fn profile_name<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_json::{Value, json};
+    use skiff_json::json;
 
     #[test]
     fn container_profile_overrides_pod() {
