@@ -114,13 +114,14 @@ pub(crate) fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::R
         return Ok(());
     }
 
-    let is_stable = !wants_pod_addresses && !draft.is_global && draft.replicas <= REPLICAS_MAX;
+    let uses_pod_addresses = wants_pod_addresses || context.settings.omits_addresses;
+    let is_stable = !uses_pod_addresses && !draft.is_global && draft.replicas <= REPLICAS_MAX;
     let count = if is_stable { draft.replicas.max(1) } else { u32::from(!draft.fixed_ips.is_empty()) };
     let addresses: Vec<_> = (0..count).map(|index| address(context, draft, index, count)).collect();
     if is_stable {
         annotate_names(draft, ADDRESSES, &Vec::from_iter(addresses.iter().map(meta::name)).join(","));
         warn_of_trust_by_name(context, draft);
-    } else if !wants_pod_addresses {
+    } else if !uses_pod_addresses {
         warn_of_dependents(context, draft);
     }
 

@@ -162,7 +162,8 @@ impl Request<'_> {
                         "{shown} takes the place of {}, because no service has written there",
                         bind.source.display()
                     ));
-                    context.result.record.code_folders.insert(self.key(&context.project.dir));
+                    let key = self.key(&context.project.dir);
+                    context.result.record.add_code_folder(key, &bind.source, self.source);
                     self.record_mount_time(context);
                     bind.source = self.source.to_owned();
                 } else if is_here && bind.source != self.source && matches!(bind.source.try_exists(), Ok(false)) {

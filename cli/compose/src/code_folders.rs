@@ -10,6 +10,11 @@ use std::time::SystemTime;
 /// A larger folder is taken for data.
 const ENTRIES_MAX: usize = 100_000;
 
+/// Whether a folder of code is as it was at `mounted_at`. One that cannot be read may have changed.
+pub fn is_unwritten(folder: &Path, mounted_at: SystemTime) -> bool {
+    is_new_edition(folder, folder, mounted_at).unwrap_or(false)
+}
+
 /// Whether `new` can take the place of `old`, which services have mounted since `mounted_at`.
 pub fn is_new_edition(new: &Path, old: &Path, mounted_at: SystemTime) -> io::Result<bool> {
     let mut pending = vec![old.to_owned()];

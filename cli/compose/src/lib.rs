@@ -47,6 +47,7 @@ mod volumes_from;
 mod workload;
 
 pub use claims::{holds_bind_mount, is_named_volume, lacks_purpose};
+pub use code_folders::is_unwritten;
 pub use container::literal;
 pub use convert::convert;
 pub use load::{Project, Source};

@@ -50,6 +50,8 @@ pub struct Settings {
     /// When this deployment began.
     pub started_at: Option<SystemTime>,
     pub acme: Acme,
+    /// A quota leaves no room for the Services of stable addresses.
+    pub omits_addresses: bool,
     /// The addresses of the nodes, including those from which they connect to pods.
     pub node_addresses: BTreeMap<IpAddr, String>,
 }

@@ -5,9 +5,12 @@
 use crate::origin::Origin;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+/// More than the releases that a project keeps.
+const CODE_PATHS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -37,11 +40,47 @@ pub struct Record {
     pub origin: Option<Origin>,
     /// When each bind mount on a node got its present path, by its key in `binds`.
     pub mounted_at: BTreeMap<String, SystemTime>,
-    /// The keys of the writable bind mounts that have followed the project to a new folder, because they hold code.
-    pub code_folders: BTreeSet<String>,
+    /// The recent paths of each writable bind mount that has followed the project to a new folder, because it holds
+    /// code. The key is that in `binds`.
+    pub code_folders: BTreeMap<String, Vec<PathBuf>>,
 }
 
 impl Record {
+    /// Notes that a writable bind mount passes from one path to another.
+    pub(crate) fn add_code_folder(&mut self, key: String, old: &Path, new: &Path) {
+        let paths = self.code_folders.entry(key).or_default();
+        paths.retain(|path| path != old && path != new);
+        paths.extend([old.to_owned(), new.to_owned()]);
+        paths.drain(..paths.len().saturating_sub(CODE_PATHS_MAX));
+    }
+
+    fn code_key(&self, path: &Path) -> Option<&String> {
+        self.code_folders.iter().find(|(_, paths)| paths.iter().any(|other| other == path)).map(|(key, _)| key)
+    }
+
+    pub fn is_code_folder(&self, path: &Path) -> bool {
+        self.code_key(path).is_some()
+    }
+
+    /// The path that has taken the place of an earlier folder of code, and since when it is mounted.
+    pub fn successor_of(&self, path: &Path) -> Option<(&Path, SystemTime)> {
+        let key = self.code_key(path)?;
+        let present = self.binds.get(key).map(|bind| bind.source.as_path()).filter(|present| *present != path)?;
+        Some((present, *self.mounted_at.get(key)?))
+    }
+
+    /// Follows the services back to an earlier folder of code, where they may write data after a rollback.
+    pub fn follow_mounts(&mut self, mounted: &[&Path]) {
+        for (key, paths) in &self.code_folders {
+            if let Some(bind) = self.binds.get_mut(key)
+                && !mounted.contains(&bind.source.as_path())
+                && let Some(path) = paths.iter().rfind(|path| mounted.contains(&path.as_path()))
+            {
+                bind.source = path.clone();
+            }
+        }
+    }
+
     /// The origin, which for a record without one follows from a relative bind mount.
     pub fn origin(&self) -> Option<Origin> {
         let folder_above = |(key, bind): (&String, &Bind)| {

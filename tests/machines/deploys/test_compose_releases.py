@@ -5,6 +5,7 @@
 
 import os
 import random
+import shutil
 import signal
 import threading
 import time
@@ -278,6 +279,98 @@ def test_failure_action_and_a_rollback_leave_a_migration_alone(bench):
 
     assert "rolled back" in project.deploy(Version(build="broken"), "--detach", check=False).stderr
     project.wait_for(Version(build="b1"))
+
+
+def test_a_rollback_between_release_folders_hides_no_data(bench):
+    cluster = Cluster(bench, agents=0)
+
+    def checkout(number):
+        (bench.dir / f"releases/{number}").mkdir(parents=True)
+        app = service(volumes=["./db:/db"], stop_grace_period="1s")
+        folder = Project(cluster, f"releases/{number}/shop", {"app": app})
+        folder.write("db/orders", "seed ")
+        return folder
+
+    first, second, third, fourth = map(checkout, range(1, 5))
+    first("up")
+    second("up")
+    third("up")
+    shutil.rmtree(first.dir)
+    assert "has been deleted" in third.rejected("rollback", "1")
+
+    third.sh("app", "echo -n one >>/db/orders")
+    assert "without what it has written" in third.rejected("rollback")
+
+    # Once nothing would be hidden, the rollback returns to the earlier folder, and the data stays there.
+    os.utime(third.dir / "db/orders", (0, 0))
+    third("rollback")
+    third.sh("app", "echo -n two >>/db/orders")
+    third("down")
+    fourth("up")
+    assert fourth.sh("app", "cat /db/orders") == "seed two"
+
+
+def test_a_release_that_does_not_work_never_counts_as_a_success(bench):
+    cluster = Cluster(bench, agents=0)
+    project = ReleasedProject(cluster, "shop")
+    project.deploy(Version())
+
+    def statuses():
+        return [release["status"] for release in project.history()]
+
+    def begin_slow_deploy(variable, *flags):
+        project.edit(Version(variable=variable))
+        project.services["web"]["healthcheck"] |= {"test": "false"}
+        command = project.begin("up", *flags)
+        wait_until("its pod runs", lambda: Version(variable=variable) in project.running().values())
+        return command
+
+    # A dropped SSH session rolls back.
+    command = begin_slow_deploy("v1", "--atomic")
+    command.send_signal(signal.SIGHUP)
+    assert "rolled back" in command.communicate(timeout=120)[1]
+
+    command = begin_slow_deploy("v2")
+    project("stop")
+    assert "another command has stopped web" in command.communicate(timeout=120)[1]
+    assert statuses() == ["ready", "rolled-back", "failed"]
+
+    # A second attempt has nothing to restore.
+    project.deploy(Version(build="broken"), check=False)
+    retry = project.rejected("up", "--atomic")
+    assert "nothing was rolled back" in retry and "`skiff compose rollback` returns to 1" in retry
+
+    project.edit(Version())
+    working_command = project.services["web"]["command"]
+    project.services["web"]["command"] = ["sh", "-c", "sleep 2; exit 1"]
+    del project.services["web"]["healthcheck"]
+    project("up", "--build", "--detach")
+
+    def restarts():
+        pods = cluster.get("/api/v1/namespaces/shop/pods")["items"]
+        return [status["restartCount"] for pod in pods for status in pod["status"].get("containerStatuses", [])]
+
+    wait_until("it keeps crashing", lambda: max(restarts(), default=0) > 1)
+    project.services["web"]["command"] = working_command
+    project.deploy(Version(config="c1"))
+    assert statuses()[-2:] == ["failed", "ready"]
+
+    # After a rollback, the folder has newer files than the release.
+    project("rollback")
+    assert "was rolled back" in project("restart").stderr
+    project.wait_for(Version())
+    assert "was rolled back" in project("run", "--rm", "web", "true").stderr
+
+
+def test_a_quota_on_services_costs_only_the_stable_addresses(bench):
+    cluster = Cluster(bench, agents=0)
+    cluster.kubectl("create", "namespace", "shop")
+    cluster.kubectl("-n", "shop", "create", "quota", "small", "--hard=services=1")
+    wait_until("the quota counts", lambda: cluster.get("/api/v1/namespaces/shop/resourcequotas/small").get("status"))
+
+    project = Project(cluster, "shop", {"web": service()})
+    assert "leaves too few Services" in project("up").stderr
+    assert project.sh("web", "hostname -i") in project.sh("web", "nslookup -type=a web.shop.svc.cluster.local")
 
 
 def test_a_project_of_the_previous_version_becomes_release_one(bench):

@@ -92,4 +92,5 @@ def test_deploys_take_turns_and_keep_to_their_own_data(bench):
 
     unrelated = checkout("wiki/docker", "wiki")
     assert "--take-over" in unrelated.rejected("up")
+    assert "--take-over" in unrelated.rejected("pull")
     assert "--take-over" in unrelated.rejected("down", "-v")

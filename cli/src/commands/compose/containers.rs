@@ -2,10 +2,14 @@
 
 use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
 use anyhow::Context as _;
+use jiff::{SignedDuration, Timestamp};
 use skiff_compose::dns_label;
 use skiff_json::Value;
 use skiff_runtime::image::ImageName;
 use skiff_types::{compose, meta};
+
+/// As in Docker, a container that has run for this long has started successfully.
+const STABLE_TIME: SignedDuration = SignedDuration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Container {
@@ -138,6 +142,17 @@ impl Container {
 
     pub fn is_running(&self) -> bool {
         !self.status()["state"]["running"].is_null()
+    }
+
+    /// Whether it has failed and does not run, or keeps failing soon after its start.
+    pub fn is_crashing(&self, now: Timestamp) -> bool {
+        let status = self.status();
+        let exit_code = |field: &str| status[field]["terminated"]["exitCode"].as_i64();
+        let has_failed = exit_code("state").or(exit_code("lastState")).is_some_and(|code| code != 0);
+
+        let started_at = meta::str_at(status, &["state", "running", "startedAt"]).parse();
+        let is_young = started_at.is_ok_and(|time| now.duration_since(time) < STABLE_TIME);
+        has_failed && !meta::is_being_deleted(&self.pod) && (!self.is_running() || (is_young && self.restarts() > 1))
     }
 
     pub fn restarts(&self) -> u64 {

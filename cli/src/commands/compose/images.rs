@@ -2,7 +2,7 @@
 
 use super::containers::{self, specs};
 use super::helper;
-use super::objects::{Objects, template};
+use super::objects::{Objects, if_permitted, template};
 use super::project::{ConvertArgs, ProjectArgs};
 use super::survey::Survey;
 use crate::progress::ProgressArgs;
@@ -83,6 +83,7 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
     conversion.images.retain(|image| args.include_deps || is_selected(&args.services, image));
 
     let mut survey = Survey::load(objects).await?;
+    project.ensure_is_deployed_project(objects, &survey).await?;
     survey.ensure_namespace(objects).await?;
 
     let before = survey.stored.record.images.clone();
@@ -106,8 +107,18 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
 pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()> {
     let conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
     let selected = conversion.images.into_iter().filter(|image| is_selected(&args.services, image));
+    let builds: Vec<_> = selected.filter_map(|image| image.build).collect();
+    if builds.is_empty() {
+        return Ok(());
+    }
 
-    for mut build in selected.filter_map(|image| image.build) {
+    // The images have the project's name. A user who may only push them cannot read the project.
+    let objects = &project.connect()?;
+    if let Some(survey) = if_permitted(Survey::load(objects).await)? {
+        project.ensure_is_deployed_project(objects, &survey).await?;
+    }
+
+    for mut build in builds {
         build.flags.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
         for (is_set, flag) in [(args.no_cache, "--no-cache"), (args.pull, "--pull")] {
             if is_set && !build.flags.iter().any(|other| other == flag) {

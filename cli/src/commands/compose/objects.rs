@@ -10,6 +10,7 @@ use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -73,6 +74,12 @@ pub fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
     meta::list_at(pod, &["spec", "volumes"])
         .iter()
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// The paths of a node that a workload mounts.
+pub fn host_paths(workload: &Value) -> impl Iterator<Item = &Path> {
+    let volumes = meta::list_at(template(workload), &["spec", "volumes"]).iter();
+    volumes.filter_map(|volume| volume["hostPath"]["path"].as_str()).map(Path::new)
 }
 
 fn is_forbidden(error: &anyhow::Error) -> bool {

@@ -1,6 +1,6 @@
 //! Stores a project's record in a ConfigMap, which `down` keeps.
 
-use super::objects::{Objects, service, template};
+use super::objects::{Objects, host_paths, service, template};
 use anyhow::Context as _;
 use skiff_compose::{HOSTNAME, Record, is_system_path};
 use skiff_json::{Value, json};
@@ -25,9 +25,11 @@ impl StoredRecord {
             return Ok(StoredRecord { record: adopt(live), object: new });
         };
 
-        let record = skiff_json::from_str(meta::str_at(&object, &["data", KEY])).with_context(|| {
+        let mut record: Record = skiff_json::from_str(meta::str_at(&object, &["data", KEY])).with_context(|| {
             format!("configmap/{name}, which records where the data is, is damaged; repair or restore it")
         })?;
+        record.follow_mounts(&Vec::from_iter(live.iter().flat_map(host_paths)));
+
         Ok(StoredRecord { record, object })
     }
 

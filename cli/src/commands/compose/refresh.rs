@@ -7,6 +7,7 @@ use super::project::{ConvertArgs, ProjectArgs};
 use super::releases::{Cause, Outcome, Releases, snapshot};
 use super::state::WaitArgs;
 use super::survey::Survey;
+use anyhow::ensure;
 use skiff_compose::{copies, dns_label};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -26,6 +27,11 @@ pub async fn copies(objects: &Objects, source: &ProjectArgs, services: &[String]
         if outdated.copies.is_empty() {
             return Ok(());
         }
+
+        ensure!(
+            !Releases::load(objects).await?.is_rolled_back(),
+            "the project was rolled back; `skiff compose up` deploys your files"
+        );
 
         // A deployment may have changed the project before the lock was free.
         waiting.lock(objects, command).await?;
@@ -77,10 +83,7 @@ impl Outdated {
         let mut settings = source.settings(&project, &ConvertArgs::of(services.to_vec()));
         outdated.survey.complete(&mut settings)?;
         let conversion = skiff_compose::convert(&project, &settings)?;
-        anyhow::ensure!(
-            conversion.record.binds == settings.record.binds,
-            "the file has other bind mounts than the project"
-        );
+        ensure!(conversion.record.binds == settings.record.binds, "the file has other bind mounts than the project");
 
         for live in mounted {
             let Some(copy) = conversion.objects().find(|copy| copies::is_version_of(copy, live)) else { continue };

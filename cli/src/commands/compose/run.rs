@@ -72,6 +72,10 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: RunArgs) -> any
     let changes = ChangeArgs::default();
     let mut deployment =
         Deployment::prepare(objects, project, &selection, &args.common, &changes, Some(&one_off)).await?;
+    if deployment.releases.is_rolled_back() {
+        eprintln!("warning: the project was rolled back, but `run` uses your files and the newest images of its tags");
+    }
+
     let plain_job = prepare_job(&mut deployment.conversion, &args)?;
     let content = deployment.content();
     deployment.roll_out(content, Rollout::NoWait).await?;

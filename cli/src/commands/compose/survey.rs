@@ -120,6 +120,11 @@ impl Survey {
         same_kernel().find(|node| meta::name(node) == name).or_else(|| same_kernel().find(has_address))
     }
 
+    /// Whether this machine is the node that pods select by this name.
+    pub fn is_on_node(&self, name: &str) -> bool {
+        self.own_node().is_some_and(|node| hostname(node) == name)
+    }
+
     /// Adds the record and the state of the cluster to the settings of the flags.
     pub fn complete(&self, settings: &mut Settings) -> anyhow::Result<()> {
         let flags = std::mem::replace(&mut settings.record, self.stored.record.clone());

@@ -22,6 +22,6 @@ pub use denial::{Denial, rejecting_policy};
 pub use errors::{exit_code, format_error, is_missing};
 pub use lines::LineReader;
 pub use print::{JsonArgs, print_bytes, print_data, print_text};
-pub use signals::interrupted;
+pub use signals::{hung_up, interrupted};
 pub use target::{ClusterArgs, KubeconfigArgs, encode, flag, move_leading_flags, query};
 pub use terminal::{RawMode, size as window};

@@ -52,8 +52,8 @@ impl Deployment<'_> {
 
         let mut sites = Vec::new();
         let deploy = async {
-            self.apply(Rollout::Atomic).await?;
-            sites = self.wait_until_served(SETTLE_TIME).await?;
+            let applied = self.apply(Rollout::Atomic).await?;
+            sites = self.wait_until_served(&applied, SETTLE_TIME).await?;
             Ok(())
         };
         let result =
@@ -90,7 +90,8 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    pub(super) async fn apply(&self, rollout: Rollout) -> anyhow::Result<()> {
+    /// Returns the workloads as the server has stored them.
+    pub(super) async fn apply(&self, rollout: Rollout) -> anyhow::Result<Vec<Value>> {
         let objects = self.objects;
         for service in &self.conversion.services {
             // It stops at once, so that it accepts no write that the copy lacks.
@@ -120,6 +121,7 @@ impl Deployment<'_> {
         }
 
         let pods = &objects.list(&["Pod"]).await?;
+        let mut applied = Vec::new();
         for stage in lifecycle::in_stages(&self.workloads().cloned().collect::<Vec<_>>()) {
             let goal =
                 |(name, until): (String, _)| Some((self.workloads().find(|other| service(other) == name)?, until));
@@ -131,16 +133,17 @@ impl Deployment<'_> {
                 .services
                 .iter()
                 .filter(|converted| stage.iter().any(|other| service(other) == converted.name));
-            stream::iter(services)
-                .map(Ok)
-                .try_for_each_concurrent(REQUESTS_MAX, |service| self.start(service, pods, rollout))
-                .await?;
+            let starts = stream::iter(services).map(|service| self.start(service, pods, rollout));
+            let started: Vec<_> = starts.buffer_unordered(REQUESTS_MAX).try_collect().await?;
+            applied.extend(started.into_iter().flatten());
         }
-        Ok(())
+        Ok(applied)
     }
 
-    async fn start(&self, service: &Service, pods: &[Value], rollout: Rollout) -> anyhow::Result<()> {
+    /// Returns the stored workload, unless it is not meant to run.
+    async fn start(&self, service: &Service, pods: &[Value], rollout: Rollout) -> anyhow::Result<Option<Value>> {
         let objects = self.objects;
+        let mut started = None;
         for object in &service.objects {
             let before = self.survey.find(object);
             let live = match before {
@@ -159,9 +162,10 @@ impl Deployment<'_> {
                 if before.is_some_and(|before| template(before) == template(&live)) {
                     self.restart_unchanged(object, &live, pods).await?;
                 }
+                started = (object["spec"]["replicas"] != 0).then_some(live);
             }
         }
-        Ok(())
+        Ok(started)
     }
 
     /// Restarts the containers of a workload that keeps its pods, if they have exited or follow an updated dependency.

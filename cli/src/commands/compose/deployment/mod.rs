@@ -2,10 +2,13 @@
 
 mod apply;
 mod args;
+mod interference;
 mod prepare;
+mod quota;
 
-use super::objects::{Objects, service, template};
+use super::objects::{Objects, WORKLOADS, service, template};
 use super::plan::Plan;
+use super::record::StoredRecord;
 use super::releases::{Cause, Outcome, Releases, snapshot};
 use super::sites;
 use super::stale::Scope;
@@ -101,6 +104,9 @@ impl Deployment<'_> {
         }
 
         let result = self.apply_and_wait(rollout).await;
+        if let Err(error) = self.record_folders().await {
+            eprintln!("warning: {error:#}");
+        }
 
         if let Some(attempt) = attempt {
             let outcome = self.outcome(rollout, &result);
@@ -116,7 +122,7 @@ impl Deployment<'_> {
             }
         }
 
-        let sites = result?;
+        let sites = result.map_err(|error| self.releases.add_advice(error))?;
         self.delete_old_copies().await?;
         Ok(sites)
     }
@@ -126,17 +132,17 @@ impl Deployment<'_> {
             return self.apply_atomically().await;
         }
 
-        self.apply(rollout).await?;
+        let applied = self.apply(rollout).await?;
         match rollout {
             Rollout::NoWait => Ok(Vec::new()),
             Rollout::UntilStarted => self.wait_for_all(Condition::Started, Duration::ZERO).await.map(|()| Vec::new()),
-            Rollout::UntilReady => self.wait_until_served(BRIEF_SETTLE_TIME).await,
-            Rollout::Atomic | Rollout::Restore => self.wait_until_served(SETTLE_TIME).await,
+            Rollout::UntilReady => self.wait_until_served(&applied, BRIEF_SETTLE_TIME).await,
+            Rollout::Atomic | Rollout::Restore => self.wait_until_served(&applied, SETTLE_TIME).await,
         }
     }
 
     /// Waits until the services are ready, and then for their sites.
-    async fn wait_until_served(&self, settle_time: Duration) -> anyhow::Result<Vec<String>> {
+    async fn wait_until_served(&self, applied: &[Value], settle_time: Duration) -> anyhow::Result<Vec<String>> {
         // Until the nodes have a changed route, its previous version would serve the request.
         let is_changed = |route: &Value| self.plan.changes(route) && self.survey.find(route).is_some();
         let settle_time = if sites::routes(&self.conversion).any(is_changed) { SETTLE_TIME } else { settle_time };
@@ -145,6 +151,8 @@ impl Deployment<'_> {
         if self.changes.no_start {
             return Ok(Vec::new());
         }
+
+        interference::ensure_none(self.objects, applied).await?;
         sites::until_served(self.objects, &self.conversion, self.waiting).await
     }
 
@@ -157,6 +165,16 @@ impl Deployment<'_> {
             }
             Ok(_) => Outcome::Ready,
         }
+    }
+
+    /// A rollback may have returned to earlier folders of code, which the record must name even after `down`.
+    async fn record_folders(&self) -> anyhow::Result<()> {
+        if self.survey.stored.record.code_folders.is_empty() {
+            return Ok(());
+        }
+
+        let workloads = self.objects.list(&WORKLOADS).await?;
+        StoredRecord::load(self.objects, &workloads).await?.save(self.objects).await
     }
 
     async fn delete_old_copies(&self) -> anyhow::Result<()> {

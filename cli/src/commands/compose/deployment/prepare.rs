@@ -1,6 +1,6 @@
 //! Turns a project's files into a deployment: builds and pins its images, checks the change, and fills new volumes.
 
-use super::{ChangeArgs, DeployArgs, Deployment};
+use super::{ChangeArgs, DeployArgs, Deployment, quota};
 use crate::commands::compose::objects::{self, CLAIM, Objects, is_stopped, is_workload, kind};
 use crate::commands::compose::plan::{Plan, lines};
 use crate::commands::compose::project::{ConvertArgs, ProjectArgs};
@@ -44,7 +44,12 @@ async fn fit_to_live(
 
         let live: Vec<_> = survey.live.iter().filter(|live| objects::service(live) == service.name).collect();
         let workload = live.iter().find(|live| is_workload(live));
-        if changes.no_recreate && workload.is_some() {
+        if let Some(workload) = workload.filter(|_| changes.no_recreate) {
+            if let Some(count) = settings.scale.get(&service.name)
+                && workload["spec"]["replicas"] != *count
+            {
+                eprintln!("warning: --scale has no effect on {}, because of --no-recreate", service.name);
+            }
             service.objects = live.into_iter().rev().cloned().collect();
             service.image_volumes.clear();
         } else if changes.no_start
@@ -110,6 +115,14 @@ impl<'a> Deployment<'a> {
         // The first conversion names the images, whose settings the second one needs.
         let progress = common.waiting.progress;
         let draft = convert(&project, &settings, common)?;
+        if !quota::has_room_for_addresses(objects, &survey, &draft).await? {
+            eprintln!(
+                "warning: names resolve to pods, whose addresses change, because a ResourceQuota leaves too few \
+                 Services; allow one more for each replica"
+            );
+            settings.omits_addresses = true;
+        }
+
         common.images.build_all(objects, source, &draft, progress).await?;
         let failures = common.images.inspect_all(objects, &draft, &survey.nodes, &mut settings.record, progress).await;
         ensure!(failures.is_empty(), "{}\nno service was changed", failures.join("\n"));

@@ -2,9 +2,11 @@
 
 use super::summary::{Services, describe_changes};
 use anyhow::{Context as _, bail};
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 const RELEASES_MAX: usize = 10;
+const PROBATION: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -96,6 +98,29 @@ impl History {
 
         let old_count = self.0.len().saturating_sub(RELEASES_MAX);
         self.0.extract_if(..old_count, |release| !protected.contains(&Some(release.number))).collect()
+    }
+
+    /// Whether a rollback has left the project behind its files and tags.
+    pub fn is_rolled_back(&self) -> bool {
+        self.0.last().is_some_and(|last| last.outcome == Outcome::RolledBack || last.cause.rollback_to.is_some())
+    }
+
+    /// The services that the current release has changed, if a crash of one would refute its success. Later than
+    /// [`PROBATION`] after it was ready, the cause is more likely elsewhere.
+    pub fn on_probation(&self, now: Timestamp) -> Vec<&str> {
+        let mut deployed = self.0.iter().rev().filter(|release| release.outcome != Outcome::RolledBack);
+        let Some(current) = deployed.next() else { return Vec::new() };
+        let previous = deployed.next();
+
+        let is_recent = current.time.parse().is_ok_and(|time| now.duration_since(time) < PROBATION);
+        if current.outcome != Outcome::Applied && !(current.outcome == Outcome::Ready && is_recent) {
+            return Vec::new();
+        }
+
+        let has_changed = |(name, service): &(&String, _)| {
+            previous.is_none_or(|previous| previous.services.get(*name) != Some(*service))
+        };
+        current.services.iter().filter(has_changed).map(|(name, _)| name.as_str()).collect()
     }
 
     /// The outcome of the current release, after a command that has deployed only some of its services. The others
@@ -196,6 +221,21 @@ mod tests {
             assert_eq!(history(words).rollback_target(None).ok().map(|release| release.number), expected, "{words}");
         }
         assert!(history("a b").rollback_target(Some(3)).is_err());
+    }
+
+    #[test]
+    fn a_crash_refutes_only_a_recent_or_unchecked_success() {
+        for (words, age_minutes, expected) in
+            [("a b", 1, true), ("a b", 61, false), ("a b-", 61, true), ("a b!", 1, false), ("a b c~", 1, true)]
+        {
+            let mut history = history(words);
+            for release in &mut history.0 {
+                release.time = Timestamp::UNIX_EPOCH.to_string();
+            }
+
+            let now = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(age_minutes);
+            assert_eq!(history.on_probation(now) == ["web"], expected, "{words} {age_minutes}");
+        }
     }
 
     #[test]

@@ -13,9 +13,10 @@ pub mod list;
 pub mod snapshot;
 mod summary;
 
+use super::containers::{self, Container};
 use super::images::cluster_images;
 use super::objects::{Objects, if_permitted, is_one_off, is_workload, service};
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use history::History;
 pub use history::{Cause, Outcome, Release};
 use skiff_compose::Record;
@@ -136,8 +137,50 @@ impl Releases {
         let Some(release) = self.history.next(summarize(&content), cause, now()) else {
             return Ok(self.history.current().map(|current| Attempt { number: current.number, is_repeated: true }));
         };
+        self.review_current(objects).await?;
+
         let attempt = Attempt { number: release.number, is_repeated: false };
         Ok(self.add(objects, release, &content).await?.then_some(attempt))
+    }
+
+    /// Marks the release that is about to be replaced as failed if it crashes, so that no rollback chooses it.
+    async fn review_current(&mut self, objects: &Objects) -> anyhow::Result<()> {
+        let now = jiff::Timestamp::now();
+        let changed = self.history.on_probation(now);
+        let Some(number) = self.history.current().map(|current| current.number).filter(|_| !changed.is_empty()) else {
+            return Ok(());
+        };
+
+        // A Job keeps the pods of its failed attempts.
+        let is_suspect = |found: &Container| {
+            changed.contains(&service(&found.pod)) && found.pod["spec"]["restartPolicy"] == "Always"
+        };
+        let containers = containers::list(objects, &[]).await?;
+        if let Some(crashing) = containers.iter().find(|found| is_suspect(found) && found.is_crashing(now)) {
+            eprintln!("warning: release {number} counts as failed, because {} crashes", crashing.service);
+            self.history.set_outcome(number, Outcome::Failed, false);
+        }
+        Ok(())
+    }
+
+    /// Whether a rollback has left the project behind its files and tags.
+    pub fn is_rolled_back(&self) -> bool {
+        self.history.is_rolled_back()
+    }
+
+    /// Adds the next step to the error of a deployment that leaves a failed release in place.
+    pub fn add_advice(&self, error: anyhow::Error) -> anyhow::Error {
+        let failed = self.history.current().filter(|current| current.outcome != Outcome::Ready);
+        let Some((failed, target)) = failed.zip(self.history.rollback_target(None).ok()) else { return error };
+        if failed.number == target.number {
+            return error;
+        }
+
+        anyhow!(
+            "{error:#}\nrelease {} is deployed; `skiff compose rollback` returns to {}",
+            failed.number,
+            target.number
+        )
     }
 
     /// `selected` has the services that the command has deployed, unless those are all.

@@ -44,7 +44,7 @@ pub fn treatment(wanted: &Value, live: Option<&Value>, workloads: &[&Value]) -> 
 /// Where the lasting data of a workload is, by container and mount point.
 fn data_places<'w>(workload: &'w Value, record: &Record) -> BTreeMap<(&'w str, &'w str), String> {
     let pod = template(workload);
-    let is_code = |path: &str| record.code_folders.iter().any(|key| Path::new(path).ends_with(key) || key.is_empty());
+    let is_code = |path: &str| record.is_code_folder(Path::new(path));
     let node = pod["spec"]["nodeSelector"][HOSTNAME].as_str().unwrap_or("its node");
 
     let mut places = BTreeMap::new();
@@ -133,7 +133,8 @@ mod tests {
             json!({"spec": {"template": {"spec": {"containers": [container], "volumes": [volume]}}}})
         };
         let claims = ["a", "b"].map(|name| json!({"metadata": {"name": name}}));
-        let record = Record { code_folders: ["src".into()].into(), ..Record::default() };
+        let code_folders = [("src".into(), vec!["/v1/src".into(), "/v2/src".into()])].into();
+        let record = Record { code_folders, ..Record::default() };
 
         for (earlier, present, expected) in [
             ("a", Some("a"), ""),

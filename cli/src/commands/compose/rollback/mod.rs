@@ -1,6 +1,7 @@
 //! `skiff compose rollback`: applies the objects of an earlier release again, as a new release.
 
 mod decide;
+mod folders;
 
 use super::containers::specs;
 use super::deployment::{ChangeArgs, Deployment, Rollout};
@@ -95,6 +96,7 @@ impl Restoration {
             let mut restored = restore_service(workload, content, &survey.live);
             restoration.conversion.defined.push(restored.name.clone());
             restoration.problems.extend(data_problems(workload, live, &survey.claims, &survey.stored.record));
+            restoration.problems.extend(folders::problems(workload, survey));
 
             match treatment(workload, live, &workloads) {
                 Treatment::Run => restoration.conversion.services.push(restored),

@@ -4,7 +4,7 @@ use super::restore::{self, Outcome};
 use super::target::Target;
 use super::undo::Entry;
 use super::wait::{Waiter, is_transient};
-use crate::commands::shared::interrupted;
+use crate::commands::shared::{hung_up, interrupted};
 use crate::polling::Poller;
 use anyhow::{anyhow, bail, ensure};
 use skiff_json::Value;
@@ -40,7 +40,7 @@ impl Journal {
         }
     }
 
-    /// Runs `deploy`. After an error, SIGINT or SIGTERM, it runs `before_rollback`, restores the objects and fails.
+    /// Runs `deploy`. After an error or a signal to end, it runs `before_rollback`, restores the objects and fails.
     pub async fn guard(
         &self,
         waiter: &Waiter<'_>,
@@ -48,8 +48,10 @@ impl Journal {
         before_rollback: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
         let interrupt = interrupted()?;
+        let hangup = hung_up()?;
         let result = tokio::select! {
             result = deploy => result,
+            () = hangup => Err(anyhow!("interrupted")),
             () = interrupt => Err(anyhow!("interrupted")),
         };
         let Err(failure) = result else { return Ok(()) };
@@ -79,9 +81,13 @@ impl Journal {
         let mut errors = Vec::new();
         let mut goals = Vec::new();
         let mut keeps_data = false;
+        let mut has_changes = false;
         for entry in entries {
             let target = &entry.target;
-            match undo(waiter, entry, keeps_data).await {
+            let outcome = undo(waiter, entry, keeps_data).await;
+            has_changes |= !matches!(outcome, Ok(Outcome::Unchanged));
+
+            match outcome {
                 Ok(Outcome::Unchanged) => {}
                 Ok(Outcome::Deleted) => waiter.show(&format!("{} deleted", target.label)),
                 Ok(Outcome::Kept) => {
@@ -97,6 +103,9 @@ impl Journal {
             }
         }
         ensure!(errors.is_empty(), "{}", errors.join("\n"));
+        if !has_changes {
+            return Ok("nothing was rolled back, because this command has changed no object".into());
+        }
 
         Ok(match (Waiter { settle_time: Duration::ZERO, ..waiter.clone() }).until(&goals).await {
             Ok(()) => "rolled back: the previous objects are restored".into(),
