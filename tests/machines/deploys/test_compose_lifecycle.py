@@ -337,6 +337,7 @@ def registry(bench):
             "layers": [layer],
         }
         blobs["latest"] = json.dumps(manifest).encode()
+        store(blobs["latest"], "manifest.v1+json")
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_HEAD(self):
