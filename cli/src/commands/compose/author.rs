@@ -32,6 +32,12 @@ pub async fn user(objects: &Objects) -> String {
 
 /// `None` if Git is not installed, or the folder is in no repository.
 async fn git(dir: &Path, arguments: &[&str]) -> Option<String> {
+    // Starting Git takes as long as several requests.
+    let has_repository = dir.canonicalize().ok()?.ancestors().any(|folder| folder.join(".git").exists());
+    if !has_repository && std::env::var_os("GIT_DIR").is_none() {
+        return None;
+    }
+
     let mut command = tokio::process::Command::new("git");
     command.arg("-C").arg(dir).args(arguments).env("GIT_OPTIONAL_LOCKS", "0").stdin(Stdio::null());
 

@@ -64,14 +64,19 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: UpArgs) -> anyh
     let content = deployment.content();
     let sites = deployment.roll_out(content, rollout).await?;
     previous_nodes::clear(objects).await?;
-    objects.unlock().await;
 
     if args.attach.is_set() {
+        objects.unlock().await;
         return args.attach.run(objects, &workloads, args.common.waiting).await;
     }
 
-    ports::warn_of_taken_ports(objects).await?;
-    super::sites::warn_of_conflicts(objects).await?;
+    let warn = async {
+        ports::warn_of_taken_ports(objects).await?;
+        super::sites::warn_of_conflicts(objects).await
+    };
+    let ((), warned) = tokio::join!(objects.unlock(), warn);
+    warned?;
+
     ps::summarize(objects, &sites).await?;
     Ok(ExitCode::SUCCESS)
 }

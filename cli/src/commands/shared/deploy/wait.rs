@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// Long enough to see a container without a probe crash at its start, or a changed ConfigMap start a rollout.
 pub const SETTLE_TIME: Duration = Duration::from_secs(3);
-const POLL_MIN: Duration = Duration::from_millis(30);
+const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// Keeps a request line short.
 const SELECTED_NAMES_MAX: usize = 50;
