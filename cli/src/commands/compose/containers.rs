@@ -64,6 +64,11 @@ impl serde::Serialize for State {
     }
 }
 
+/// Whether the program is the cause of an exit. A restart or a power cut ends it with SIGTERM or SIGKILL.
+fn is_own_failure(exit: &Value) -> bool {
+    exit["reason"] == "OOMKilled" || !matches!(exit["exitCode"].as_i64(), None | Some(0 | 137 | 143))
+}
+
 /// The containers of a pod or pod template.
 pub fn specs(pod: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers"].into_iter().flat_map(|list| meta::list_at(pod, &["spec", list]))
@@ -147,8 +152,8 @@ impl Container {
     /// Whether it has failed and does not run, or keeps failing soon after its start.
     pub fn is_crashing(&self, now: Timestamp) -> bool {
         let status = self.status();
-        let exit_code = |field: &str| status[field]["terminated"]["exitCode"].as_i64();
-        let has_failed = exit_code("state").or(exit_code("lastState")).is_some_and(|code| code != 0);
+        let last_exit = ["state", "lastState"].into_iter().find_map(|field| status[field].get("terminated"));
+        let has_failed = last_exit.is_some_and(is_own_failure);
 
         let started_at = meta::str_at(status, &["state", "running", "startedAt"]).parse();
         let is_young = started_at.is_ok_and(|time| now.duration_since(time) < STABLE_TIME);
@@ -197,5 +202,28 @@ impl Container {
     /// The path of a subresource, with the start of its query.
     pub fn path(&self, objects: &Objects, subresource: &str) -> String {
         format!("{}/{}/{subresource}?container={}", objects.collection("Pod"), meta::name(&self.pod), self.service)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn a_power_cut_or_a_restart_is_no_crash() {
+        for (code, reason, expected) in [
+            (1, "Error", true),
+            (137, "OOMKilled", true),
+            (137, "ContainerStatusUnknown", false),
+            (143, "Error", false),
+            (0, "Completed", false),
+        ] {
+            let status = json!({"name": "web", "lastState": {"terminated": {"exitCode": code, "reason": reason}}});
+            let container =
+                Container { pod: json!({"status": {"containerStatuses": [status]}}), service: "web".into() };
+
+            assert_eq!(container.is_crashing(Timestamp::UNIX_EPOCH), expected, "{code} {reason}");
+        }
     }
 }
