@@ -17,6 +17,7 @@ import images
 import pool
 
 SOCKET = "/run/storage/bridge.sock"
+IMAGE_RECORD = "/run/storage/client-image.json"
 MODULES = {module.__name__: module for module in (connection, devices, health, images, pool)}
 
 
@@ -43,6 +44,10 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     with contextlib.suppress(FileNotFoundError):
         os.unlink(SOCKET)
+
+    with open(f"{IMAGE_RECORD}.new", "w") as record:
+        json.dump({"name": health.IMAGE, "hasManager": health.HAS_MANAGER}, record)
+    os.replace(record.name, IMAGE_RECORD)
 
     Server(SOCKET, Handler).serve_forever(poll_interval=5)
 

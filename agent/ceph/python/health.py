@@ -1,11 +1,26 @@
-"""Collects the cluster's state from monitors and OSDs. Ceph's manager would do that, at the cost of its memory."""
+"""Collects the cluster's state from monitors and OSDs.
 
+The manager's statistics would not do: they are seconds old, or older after a fault, and copies are taken offline and
+deleted on the strength of this state.
+"""
+
+import os
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import images
 from connection import POOL, cluster, command, decode, encode
+
+IMAGE = os.environ.get("IMAGE", "")
+HAS_MANAGER = shutil.which("ceph-mgr") is not None
+
+
+def _repair(states: set[str], scrubber: dict[str, Any]) -> str:
+    if states & {"scrubbing", "repair"} or scrubber.get("must_repair"):
+        return "Pending"
+    return "Failed" if "failed_repair" in states else "Idle"
 
 
 def _group(name: str) -> dict[str, Any]:
@@ -25,9 +40,12 @@ def _group(name: str) -> dict[str, Any]:
         complete = [int(osd) for osd in stats["avail_no_missing"]]
 
     return {
+        "name": name,
         "isActive": "active" in states,
         "isClean": "clean" in states and "remapped" not in states,
-        "isInconsistent": "inconsistent" in states,
+        # Ceph clears its flag before it has rewritten the copy.
+        "isInconsistent": "inconsistent" in states or ("repair" in states and "clean" not in states),
+        "repair": _repair(states, found.get("scrubber", {})),
         "assigned": found["up"],
         "complete": complete,
         "objects": max(0, stats["stat_sum"]["num_objects"]),
@@ -35,19 +53,33 @@ def _group(name: str) -> dict[str, Any]:
     }
 
 
+def _counter(osd: int, logger: str, name: str) -> int:
+    request = encode({"prefix": "perf dump", "logger": logger, "counter": name})
+    with cluster() as handle:
+        return int(decode(handle.osd_command(osd, request, b""))[logger][name])
+
+
 def _osd(osd: dict[str, Any], weight: float) -> dict[str, Any]:
     state = {"id": osd["osd"], "isUp": False, "hasWeight": weight > 0}
     if not osd["up"]:
         return state
 
-    request = encode({"prefix": "perf dump", "logger": "osd", "counter": "stat_bytes_used"})
     try:
-        with cluster() as handle:
-            counters = decode(handle.osd_command(osd["osd"], request, b""))
+        used_bytes = _counter(osd["osd"], "osd", "stat_bytes_used")
+        read_errors = _counter(osd["osd"], "bluestore", "read_eio")
     except OSError:
         # The monitors have not noticed yet.
         return state
-    return {**state, "isUp": True, "usedBytes": counters["osd"]["stat_bytes_used"]}
+    return {**state, "isUp": True, "usedBytes": used_bytes, "readErrors": read_errors}
+
+
+def _managers() -> dict[str, Any]:
+    found = command({"prefix": "mgr dump"})
+    return {
+        "active": found["active_name"] or None,
+        "standbys": [standby["name"] for standby in found["standbys"]],
+        "missingFromImage": None if HAS_MANAGER else IMAGE,
+    }
 
 
 def _new_release(required: str) -> str | None:
@@ -80,6 +112,7 @@ def _observe_once() -> dict[str, Any]:
         "groups": groups,
         "images": sizes,
         "checks": {code: check["summary"]["message"] for code, check in checks.items()},
+        "managers": _managers(),
         "newRelease": _new_release(osd_map["require_osd_release"]),
     }
 

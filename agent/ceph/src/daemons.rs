@@ -58,7 +58,7 @@ impl NodeStorage {
         // The loss of one daemon's data must not keep the other from starting.
         let monitors = self.start_monitors(spec).await;
         self.start_osds(spec).await.and(monitors)?;
-        Ok(true)
+        self.reconcile_manager(spec).await
     }
 
     fn write_files(&self, spec: &Spec) -> Result<()> {
@@ -177,7 +177,7 @@ impl NodeStorage {
         Ok(paths::read_json::<Value>(&self.manifest_path(id))?.as_ref().map(Installed::of))
     }
 
-    fn manifest_path(&self, id: &str) -> PathBuf {
+    pub(crate) fn manifest_path(&self, id: &str) -> PathBuf {
         self.paths.data.join("pods").join(id)
     }
 }

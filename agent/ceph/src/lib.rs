@@ -1,7 +1,7 @@
 //! A node's part of replicated storage: Ceph's daemons as static pods, and the CSI driver for its volumes.
 //!
 //! ```text
-//!   spec from the leader ─► daemons ─► static pods: ceph-mon, ceph-osd, ceph-client
+//!   spec from the leader ─► daemons ─► static pods: ceph-mon, ceph-mgr, ceph-osd, ceph-client
 //!   CSI calls ─► images, attachments ─► bridge (Python, in ceph-client) ─► librados, librbd, mount
 //!                          └─► kernel RBD, or the static pod ceph-volume (QEMU, FUSE) and a loop device
 //! ```
@@ -20,6 +20,7 @@ mod decide;
 mod host;
 mod images;
 pub mod leases;
+mod manager;
 mod manifests;
 mod mapping;
 mod node;

@@ -4,11 +4,15 @@ use crate::config::{SCRIPTS, monitor_address};
 use crate::paths::{DATA, PLUGIN, Paths, RUN};
 use skiff_json::{Value, json};
 use skiff_storage::spec::{Daemon, Monitor, POOL, Spec};
+use skiff_types::replicated::OSD_PORTS;
 use skiff_volumes::KUBELET_DIR;
 use std::net::IpAddr;
 
 /// The marker that the pod [`image_check`] writes when it has passed.
 pub const CHECKED: &str = "image-check";
+
+/// The file with the key of a manager, among the data of the monitor beside it.
+pub const MANAGER_KEYRING: &str = "manager.keyring";
 
 pub struct Manifest(pub Value);
 
@@ -85,6 +89,20 @@ pub fn monitor(paths: &Paths, Monitor { daemon, address, .. }: &Monitor) -> Mani
     let command = ["ceph-mon", "-d", "--id", &daemon.id, "--mon-data", &data, "--public-addr", &address];
 
     Manifest::launched(paths, "ceph-mon", &daemon.id, &daemon.image, &command).with_requests("100m", "128Mi")
+}
+
+/// It listens on one of the last ports of the OSDs' range, so that it never responds in place of a stopped OSD.
+pub fn manager(paths: &Paths, monitor: &Daemon, image: &str, address: IpAddr) -> Manifest {
+    let keyring = format!("--keyring={}/{MANAGER_KEYRING}", data_dir(monitor));
+    let public = format!("--public-addr={address}");
+    let ports = format!("--ms-bind-port-min={}", OSD_PORTS.end() - 3);
+    let command = ["ceph-mgr", "-d", "--no-mon-config", "--id", &monitor.id, &keyring, &public, &ports];
+
+    let mut pod = Manifest::new(paths, "ceph-mgr", "", image, &command).with_requests("10m", "48Mi");
+    pod.container()["securityContext"] = json!({});
+    // A standby has no handler for SIGTERM.
+    pod.0["spec"]["terminationGracePeriodSeconds"] = json!(1);
+    pod
 }
 
 /// `number` is the ID that Ceph gave the OSD.

@@ -7,6 +7,7 @@ pub mod plan;
 pub mod status;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod world;
 
 pub use world::World;

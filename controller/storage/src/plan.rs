@@ -1,5 +1,6 @@
 //! Chooses the leader's next step. No step takes a copy offline while another is missing.
 
+use crate::upkeep::{self, Upkeep};
 use crate::world::World;
 use skiff_json::{Value, json};
 use skiff_storage::observed::CephState;
@@ -55,7 +56,23 @@ pub fn next(world: &World) -> Option<Step> {
 
     let mut steps = vec![join(spec, ceph), start(spec, ceph), purge(spec, ceph), replace_monitor(world, ceph)];
     steps.extend(spec.daemons().filter(|daemon| daemon.is_leaving()).map(|osd| empty(spec, ceph, osd)));
-    steps.into_iter().flatten().min_by_key(|step| step.action == Action::Wait).or_else(|| update(world, ceph))
+    let is_waiting = |step: &Step| step.action == Action::Wait;
+    let change = steps.into_iter().flatten().min_by_key(is_waiting).or_else(|| update(world, ceph));
+    change.into_iter().chain(maintain(spec, ceph)).min_by_key(is_waiting)
+}
+
+fn maintain(spec: &Spec, ceph: &CephState) -> Option<Step> {
+    match upkeep::next(spec, ceph)? {
+        Upkeep::AwaitClients => Action::Wait.named("updating Ceph's clients"),
+        Upkeep::AwaitManager => Action::Wait.named("starting Ceph's manager"),
+        Upkeep::MoveManager(name) => {
+            Action::Run(vec![json!({"prefix": "mgr fail", "who": name})]).named("moving Ceph's manager")
+        }
+        Upkeep::Repair(groups) => {
+            let commands = groups.iter().map(|name| json!({"prefix": "pg repair", "pgid": name}));
+            Action::Run(commands.collect()).named("repairing a damaged copy")
+        }
+    }
 }
 
 fn disable(world: &World) -> Option<Step> {
@@ -103,7 +120,9 @@ fn start(spec: &Spec, ceph: &CephState) -> Option<Step> {
 /// Takes removed daemons out of Ceph's maps.
 fn purge(spec: &Spec, ceph: &CephState) -> Option<Step> {
     if let Some(name) = ceph.monitors.intersection(&spec.removed).next() {
-        return Action::Run(vec![json!({"prefix": "mon rm", "name": name})]).named("removing a monitor");
+        let revoke_manager = json!({"prefix": "auth rm", "entity": format!("mgr.{name}")});
+        return Action::Run(vec![revoke_manager, json!({"prefix": "mon rm", "name": name})])
+            .named("removing a monitor");
     }
 
     let osd = spec.removed.iter().find_map(|uuid| ceph.osds.get(uuid))?;

@@ -1,18 +1,19 @@
 //! Describes the state of replicated storage in plain words.
 
-use crate::plan;
 use crate::world::World;
+use crate::{plan, upkeep};
 use skiff_storage::observed::CephState;
 use skiff_storage::spec::{COPIES, Daemon, Membership, Osd, Phase};
 use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
 
 /// Ceph's health checks that need an operator, with the next step.
-const CHECKS: [(&str, &str); 6] = [
+const CHECKS: [(&str, &str); 7] = [
     ("MON_CLOCK_SKEW", "run NTP on all machines"),
     ("MON_DISK_LOW", "free space in the data directory"),
     ("MON_DISK_CRIT", "free space in the data directory"),
     ("OSD_NEARFULL", "delete snapshots, or run `skiff storage add`"),
     ("OSD_BACKFILLFULL", "delete snapshots, or run `skiff storage add`"),
+    ("OBJECT_UNFOUND", "start every storage machine, or else restore the volumes from a backup"),
     ("OSD_FULL", "writes have stopped; run `skiff storage add`"),
 ];
 
@@ -37,7 +38,7 @@ pub fn describe(world: &World) -> Status {
         health,
         summary,
         is_unobserved: world.ceph.is_err(),
-        copies: ceph.copies().min(COPIES),
+        copies: ceph.good_copies().min(COPIES),
         rebuilt_percent,
         capacity_bytes: ceph.capacity_bytes(spec),
         reserved_bytes: ceph.reserved_bytes().unwrap_or(0),
@@ -46,6 +47,7 @@ pub fn describe(world: &World) -> Status {
         activity,
         machines: spec.osds.iter().map(|osd| machine(world, &ceph, osd)).collect(),
         problems: Vec::new(),
+        notes: upkeep::notes(spec, &ceph),
     };
 
     status.problems = problems(world, &status).into_iter().chain(node_problems(world)).collect();
@@ -61,6 +63,9 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
         _ if world.ceph.is_err() => (Health::Unavailable, "Ceph does not respond, so volumes may be waiting.".into()),
         _ if !ceph.is_active() => {
             (Health::Unavailable, "Volumes are waiting, because some data has fewer than 2 copies online.".into())
+        }
+        _ if let Some(nodes) = upkeep::damaged_machines(&world.spec, ceph) => {
+            (Health::Degraded, format!("Volumes work, but a copy on node {nodes} is damaged."))
         }
         Some(percent) if copies >= COPIES => {
             (Health::Rebuilding, format!("All data has 3 copies, and is moving between machines: {percent} % done."))
@@ -144,9 +149,7 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
     }
 
     problems.extend(CHECKS.iter().filter_map(|(code, fix)| Some(format!("Ceph: {}; {fix}", ceph.checks.get(*code)?))));
-    if ceph.groups.iter().any(|group| group.is_inconsistent) {
-        problems.push("Ceph found a damaged copy; the logs of the pods ceph-osd name the disk to replace".into());
-    }
+    problems.extend(upkeep::problems(world, ceph));
     if status.reserved_bytes > status.capacity_bytes {
         let excess = size(status.reserved_bytes - status.capacity_bytes);
         problems.push(format!("full volumes would exceed the pool by {excess}; run `skiff storage add`"));

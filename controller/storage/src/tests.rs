@@ -4,7 +4,7 @@ use crate::edit::{self, Candidate};
 use crate::plan::{self, Action};
 use crate::{World, status};
 use skiff_storage::observed::{
-    CephState, NodeReport, OsdState, PlacementGroup, Survey, TEMPORARY, even_capacity_bytes,
+    CephState, Managers, NodeReport, OsdState, PlacementGroup, Repair, Survey, TEMPORARY, even_capacity_bytes,
 };
 use skiff_storage::request::Machine;
 use skiff_storage::spec::{Membership, Phase, Spec};
@@ -32,7 +32,7 @@ fn group(complete: &[i64], assigned: &[i64]) -> PlacementGroup {
         assigned: assigned.into(),
         objects: 10,
         pending: if complete == assigned { 0 } else { 4 },
-        is_inconsistent: false,
+        ..PlacementGroup::default()
     }
 }
 
@@ -42,7 +42,7 @@ fn healthy(count: u8) -> World {
     let mut spec = Spec { phase: Phase::Running, ..edit::create(&candidates, None, "old").unwrap() };
     spec.daemons_mut().for_each(|daemon| daemon.membership = Membership::Member);
 
-    let up = |id| OsdState { id, is_up: true, has_weight: true, used_bytes: 0 };
+    let up = |id| OsdState { id, is_up: true, has_weight: true, ..OsdState::default() };
     let ceph = CephState {
         monitors: ["a", "b", "c"].map(String::from).into(),
         quorum: ["a", "b", "c"].map(String::from).into(),
@@ -86,7 +86,7 @@ impl World {
         let Some(step) = plan::next(self) else { return String::new() };
         match step.action {
             Action::Wait => return "wait".into(),
-            Action::Run(commands) => return commands[0]["prefix"].as_str().unwrap().into(),
+            Action::Run(commands) => return commands.last().unwrap()["prefix"].as_str().unwrap().into(),
             Action::Store(spec) => self.spec = *spec,
             Action::DeleteSpec => {}
         }
@@ -196,6 +196,78 @@ fn only_the_machine_that_is_down_may_stop() {
     let must_stay =
         ["n0", "n1", "n2", "other"].map(|node| ceph.as_ref().unwrap().reason_to_stay(&spec, node).is_some());
     assert_eq!(must_stay, [true, true, false, false]);
+}
+
+fn managers(active: &str, standbys: &str) -> Option<Managers> {
+    let standbys = standbys.chars().map(String::from).collect();
+    Some(Managers { active: active.chars().map(String::from).next(), standbys, missing_from_image: None })
+}
+
+#[test]
+fn the_manager_leaves_a_machine_that_is_out() {
+    for (active, standbys, expected) in [
+        ("a", "bc", ""),
+        ("c", "ab", "mgr fail"),
+        ("c", "", ""),
+        ("x", "a", "mgr fail"),
+        ("x", "c", ""),
+        ("", "", "wait"),
+    ] {
+        let mut world = healthy(3).without_n2();
+        world.state().managers = managers(active, standbys);
+        assert_eq!(world.step(), expected, "{active} with the standbys {standbys}");
+    }
+}
+
+#[test]
+fn an_image_without_a_manager_is_healthy_and_can_be_updated_despite_damage() {
+    let mut world = healthy(3);
+    world.state().managers = Some(Managers { missing_from_image: Some("old".into()), ..Managers::default() });
+    let status = status::describe(&world);
+    assert_eq!((status.health, status.activity, status.problems), (Health::Healthy, None, vec![]));
+    assert!(status.notes[0].contains("skiff storage update"));
+
+    world.state().groups[0].is_inconsistent = true;
+    assert!(status::describe(&world).problems[0].contains("skiff storage update"));
+    world.spec.image = "new".into();
+    assert_eq!(world.step(), "updating Ceph on node n0");
+    assert_eq!(world.ceph.unwrap().reason_to_stay(&world.spec, "n0"), None);
+}
+
+#[test]
+fn a_damaged_copy_is_named_not_counted_and_repaired() {
+    for (read_errors, repair, nodes, step, must_stay) in [
+        (1, Repair::Idle, "n2", "pg repair", [true, true, false]),
+        (1, Repair::Pending, "n2", "", [true, true, false]),
+        (0, Repair::Idle, "n0 or n1 or n2", "pg repair", [true; 3]),
+        (1, Repair::Failed, "n2", "", [false; 3]),
+    ] {
+        let mut world = healthy(3);
+        world.state().managers = managers("a", "bc");
+        world.state().groups[0].is_inconsistent = true;
+        world.state().groups[0].repair = repair;
+        world.osd(2).read_errors = read_errors;
+
+        let status = status::describe(&world);
+        assert_eq!((status.health, status.copies), (Health::Degraded, 2));
+        assert_eq!(status.summary, format!("Volumes work, but a copy on node {nodes} is damaged."));
+        assert_eq!(world.step(), step, "{repair:?}");
+
+        let ceph = world.ceph.as_ref().unwrap();
+        assert_eq!(["n0", "n1", "n2"].map(|node| ceph.reason_to_stay(&world.spec, node).is_some()), must_stay);
+    }
+}
+
+#[test]
+fn a_disk_that_keeps_failing_reads_is_a_problem() {
+    for (read_errors, expected) in [(0, (0, 0)), (10, (1, 0)), (11, (0, 1))] {
+        let mut world = healthy(3);
+        world.osd(1).read_errors = read_errors;
+
+        let status = status::describe(&world);
+        assert_eq!((status.notes.len(), status.problems.len()), expected, "{read_errors}");
+        assert!(status.notes.iter().chain(&status.problems).all(|line| line.contains("node n1")));
+    }
 }
 
 #[test]

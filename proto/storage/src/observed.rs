@@ -30,6 +30,18 @@ pub struct CephState {
     pub checks: BTreeMap<String, String>,
     /// The Ceph release that all OSDs run, if the cluster does not require it yet.
     pub new_release: Option<String>,
+    /// `None` from an agent that runs no manager.
+    pub managers: Option<Managers>,
+}
+
+/// Each manager has the name of the monitor beside it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Managers {
+    pub active: Option<String>,
+    pub standbys: Vec<String>,
+    /// The image of the client that observed this, if it has no manager.
+    pub missing_from_image: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -40,15 +52,20 @@ pub struct OsdState {
     /// Whether Ceph assigns data to it.
     pub has_weight: bool,
     pub used_bytes: u64,
+    /// The reads since its start that its disk has failed, or whose checksum was wrong.
+    pub read_errors: u64,
 }
 
 /// A share of the pool whose objects are on the same OSDs. The default is one that does not respond.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PlacementGroup {
+    pub name: String,
     pub is_active: bool,
     pub is_clean: bool,
+    /// Whether a copy is damaged.
     pub is_inconsistent: bool,
+    pub repair: Repair,
     /// The running OSDs that should hold it.
     pub assigned: Vec<i64>,
     /// The running OSDs that hold all of it.
@@ -56,6 +73,15 @@ pub struct PlacementGroup {
     pub objects: u64,
     /// The copies of objects that remain to be made.
     pub pending: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Repair {
+    #[default]
+    Idle,
+    /// A scrub or a repair is queued or running.
+    Pending,
+    Failed,
 }
 
 /// What the cluster would lose without a node.
@@ -71,13 +97,37 @@ impl CephState {
         self.groups.iter().map(|group| group.complete.len()).min().unwrap_or(0)
     }
 
+    /// Like [`Self::copies`], without those that are damaged.
+    pub fn good_copies(&self) -> usize {
+        let is_counted = |group: &PlacementGroup| self.suspects(group).iter().any(|id| group.complete.contains(id));
+        self.groups.iter().map(|group| group.complete.len() - usize::from(is_counted(group))).min().unwrap_or(0)
+    }
+
+    /// The OSDs that may hold a group's damaged copy: those with read errors, or else all of them.
+    pub fn suspects(&self, group: &PlacementGroup) -> Vec<i64> {
+        if !group.is_inconsistent {
+            return Vec::new();
+        }
+
+        let has_errors = |id: &i64| self.osds.values().any(|osd| osd.id == *id && osd.read_errors > 0);
+        let failing: Vec<_> = group.assigned.iter().copied().filter(has_errors).collect();
+        if failing.is_empty() { group.assigned.clone() } else { failing }
+    }
+
+    /// Damage holds up maintenance only if a repair will follow. Otherwise it would block the update or the new disk
+    /// that it needs.
+    fn awaits_repair(&self, group: &PlacementGroup) -> bool {
+        let has_manager = self.managers.as_ref().is_some_and(|managers| managers.active.is_some());
+        group.is_inconsistent && group.repair != Repair::Failed && has_manager
+    }
+
     pub fn is_active(&self) -> bool {
         !self.groups.is_empty() && self.groups.iter().all(|group| group.is_active)
     }
 
     /// Whether all data has all its copies, in their final places.
     pub fn is_clean(&self) -> bool {
-        self.copies() >= COPIES && self.groups.iter().all(|group| group.is_clean)
+        self.copies() >= COPIES && self.groups.iter().all(|group| group.is_clean && !self.awaits_repair(group))
     }
 
     /// Whether a monitor is in the quorum, or an OSD is up.
@@ -119,7 +169,11 @@ impl CephState {
 
         let is_own = |id: &str| spec.daemons().any(|daemon| daemon.node == node && daemon.id == id);
         let own_osds: Vec<_> = self.osds.iter().filter(|(uuid, _)| is_own(uuid)).map(|(_, osd)| osd.id).collect();
-        let elsewhere = |group: &PlacementGroup| group.complete.iter().filter(|id| !own_osds.contains(id)).count();
+        let elsewhere = |group: &PlacementGroup| {
+            let others: Vec<_> = group.complete.iter().filter(|id| !own_osds.contains(id)).collect();
+            let has_damage = self.awaits_repair(group) && self.suspects(group).iter().any(|id| others.contains(&id));
+            others.len() - usize::from(has_damage)
+        };
         if self.groups.iter().any(|group| elsewhere(group) < COPIES - 1) {
             return Some(Loss::Copies);
         }

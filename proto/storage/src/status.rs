@@ -22,6 +22,8 @@ pub struct Status {
     pub machines: Vec<MachineStatus>,
     /// Each has a cause and the next step.
     pub problems: Vec<String>,
+    /// Advice that is not urgent, and raises no alert.
+    pub notes: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

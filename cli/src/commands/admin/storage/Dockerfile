@@ -3,14 +3,14 @@ FROM debian:trixie-slim AS debian
 
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-        ceph-mon ceph-osd python3-rados python3-rbd qemu-utils qemu-block-extra e2fsprogs \
+        ceph-mon ceph-mgr ceph-osd python3-rados python3-rbd qemu-utils qemu-block-extra e2fsprogs \
  && rm -rf /var/lib/apt/lists /var/cache/apt
 
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 RUN <<'END'
 programs=(
-    ceph-mon ceph-osd monmaptool ceph-authtool ceph-bluestore-tool ceph-conf ceph rbd python3 qemu-storage-daemon
-    mkfs.ext4 e2fsck resize2fs dumpe2fs blkid blockdev wipefs losetup mount umount
+    ceph-mon ceph-mgr ceph-osd monmaptool ceph-authtool ceph-bluestore-tool ceph-conf ceph rbd python3
+    qemu-storage-daemon mkfs.ext4 e2fsck resize2fs dumpe2fs tune2fs debugfs blkid blockdev wipefs losetup mount umount
     sh cat chmod chown cp date dd df du env false grep head ln ls mkdir mv readlink rm rmdir sleep stat sync
     tail test timeout touch true truncate
 )
@@ -40,6 +40,8 @@ grep -E 'bin/|\.so$' /tmp/wanted | xargs grep -l $'^\x7fELF' | xargs ldd | grep 
 sort -u /tmp/wanted /tmp/libraries | follow_links | sort -u >/tmp/files
 
 mkdir -p /image/{etc/ceph,run/ceph,root,var/lib/ceph,var/log/ceph,var/lib/dpkg}
+# The manager's folder of modules stays empty. They would take four times its memory.
+mkdir -p /image/usr/share/ceph/mgr
 mkdir -m 1777 /image/tmp /image/var/tmp
 find / /var -maxdepth 1 -type l | cat - /tmp/files | xargs cp --archive --parents --target-directory /image
 ln -s /proc/self/mounts /image/etc/mtab
@@ -58,6 +60,6 @@ COPY --from=debian /image /
 ENV PATH=/usr/sbin:/usr/bin
 
 # A missing library or module fails the build instead of a pod.
-RUN ceph-mon --version && ceph-osd --version && ceph --version && rbd --version \
+RUN ceph-mon --version && ceph-mgr --version && ceph-osd --version && ceph --version && rbd --version \
  && qemu-storage-daemon --help | grep fuse && python3 -c 'import ctypes, rados, rbd'
 CMD ["sh"]

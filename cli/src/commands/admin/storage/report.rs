@@ -28,6 +28,7 @@ pub fn text(status: &Status) -> String {
     }
 
     lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
+    lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     // Text from a node must not control the terminal.
     lines.iter().map(|line| line.one_line() + "\n").collect()
 }

@@ -76,7 +76,7 @@ async fn poll(api: &Api) -> anyhow::Result<Status> {
     let mut status = storage::status(api).await?;
 
     if !is_settled(&status) {
-        let selector = encode("app in (ceph-mon,ceph-osd,ceph-client,ceph-image-check)");
+        let selector = encode("app in (ceph-mon,ceph-mgr,ceph-osd,ceph-client,ceph-image-check)");
         let pods = api.get(&format!("/api/v1/namespaces/kube-system/pods?labelSelector={selector}")).await?;
         status.problems.extend(meta::list_at(&pods, &["items"]).iter().filter_map(pod_problem));
     }
