@@ -10,7 +10,7 @@ use skiff_csi::calls::sanitize;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
 use skiff_json::json;
-use skiff_types::{fencing, meta};
+use skiff_types::{fencing, meta, replicated};
 use skiff_view::claims::{claim_of, is_held};
 use skiff_view::{Document, Identity, Key};
 use std::collections::BTreeMap;
@@ -66,14 +66,19 @@ fn disks<'a>(state: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
 
 pub fn jobs(state: &CsiState<'_>) -> Vec<Job> {
     let mut jobs = Vec::new();
-    for Disk { desired, attached } in disks(state).into_values() {
+    for Disk { mut desired, attached } in disks(state).into_values() {
+        // A pod that stays on a lost node does not keep a replicated volume from others: their attach fences it.
+        if desired.keys().any(|node| !is_revoked(state, node)) {
+            desired.retain(|node, (volume, _)| volume.driver() != replicated::DRIVER || !is_revoked(state, node));
+        }
+
         let mut holder = attached.keys().next().copied();
         for (&node, &(volume, pod)) in desired.iter().filter(|(node, _)| !attached.contains_key(*node)) {
             let name = volume.driven.name;
             let holder = *holder.get_or_insert(node);
             // Its detach needs no call to the driver, so it is over in a moment.
             let is_released = !desired.contains_key(holder) && !may_use(state, holder, &volume.driven.unique_name());
-            if is_released && volume.driver() == skiff_types::replicated::DRIVER {
+            if is_released && volume.driver() == replicated::DRIVER {
                 continue;
             }
             jobs.push(if holder == node || volume.driven.is_multi_node() {
@@ -98,6 +103,10 @@ pub fn jobs(state: &CsiState<'_>) -> Vec<Job> {
         }
     }
     jobs
+}
+
+fn is_revoked(state: &CsiState<'_>, node: &str) -> bool {
+    state.view.nodes.get(&Key::new("", node)).is_some_and(|node| fencing::is_lease_revoked(node))
 }
 
 fn attach(state: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {

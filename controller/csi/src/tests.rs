@@ -5,7 +5,7 @@ use crate::run::jobs;
 use crate::world::{CsiState, LABEL};
 use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
-use skiff_types::fencing::{FENCES, UNREACHABLE};
+use skiff_types::fencing::{FENCES, LEASE_WITHHELD, REVOKED, UNREACHABLE};
 use skiff_view::{Key, Resource, View};
 
 const DELETED_AT: &str = "2026-01-01T00:00:00Z";
@@ -105,6 +105,29 @@ fn detaches_only_when_released_or_fenced() {
     check(&[attachment(None), node("node.kubernetes.io/out-of-service")], None, &["delete x"]);
     check(&[attachment(Some(DELETED_AT)), node("")], None, &[]);
     check(&[attachment(Some(DELETED_AT)), pod("/pods/n/q", "b")], None, &["Multi-Attach", "b Detach"]);
+}
+
+#[test]
+fn a_pod_that_stays_on_a_lost_node_gives_up_only_a_replicated_volume() {
+    let pod = |path, node: &str| {
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+        (path, json!({"spec": {"nodeName": node, "volumes": volumes}}))
+    };
+    let lost = |mark: &str| ("/nodes//a", json!({"metadata": {"annotations": {LEASE_WITHHELD: mark}}}));
+    let mut replicated = volume("Delete", "Bound");
+    replicated.1["spec"]["csi"]["driver"] = skiff_types::replicated::DRIVER.into();
+
+    let staying = [attachment(None), pod("/pods/n/p", "a")];
+    let waiting = || pod("/pods/n/q", "b");
+    let status = "volumesAttached";
+    for (more, expected) in [
+        (vec![lost(REVOKED), replicated.clone(), waiting()], vec!["delete x", status]),
+        (vec![lost(REVOKED), replicated.clone()], vec![status]),
+        (vec![lost("true"), replicated, waiting()], vec!["Multi-Attach", status]),
+        (vec![lost(REVOKED), waiting()], vec!["Multi-Attach", status]),
+    ] {
+        check(&[&staying[..], &more].concat(), Some(true), &expected);
+    }
 }
 
 #[test]

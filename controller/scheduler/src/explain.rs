@@ -9,7 +9,7 @@ use crate::score::Score;
 use crate::state::State;
 use crate::storage::Unmet;
 use crate::topology_rules::Part;
-use crate::{Key, Scheduler, choice};
+use crate::{Key, Scheduler, choice, pins};
 use std::collections::BTreeMap;
 
 /// Starts the second half of the message for an unschedulable pod.
@@ -19,7 +19,7 @@ const PREEMPTION: &str = " no new claims to deallocate, preemption: ";
 pub fn explain(state: &State, class: &Class) -> String {
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
     let mut preemptible = 0;
-    let volume_node = state.pinned_node(class);
+    let volume_node = pins::pinned_node(state, class);
 
     for (id, node) in state.nodes.iter() {
         let mut reasons = rejection_reasons(state, class, volume_node, (id, node));
@@ -94,7 +94,7 @@ impl Scheduler {
     pub fn evaluate_nodes(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {
         let state = &self.state;
         let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
-        let volume_node = state.pinned_node(class);
+        let volume_node = pins::pinned_node(state, class);
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
 
         let evaluation = |(id, node): (NodeId, &Node)| {

@@ -6,6 +6,7 @@ use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_objects::requirement::Labels;
 use skiff_types::{fencing, suspicion};
+use skiff_view::claims::is_excluded_from_storage;
 use skiff_view::{Pod, View};
 use std::collections::BTreeMap;
 
@@ -62,6 +63,8 @@ pub struct NodeFacts {
     pub images: Images,
     /// Its CSI drivers and their volume limits.
     pub drivers: BTreeMap<String, u64>,
+    /// The node is lost or faulty, so replicated volumes are taken from it.
+    pub is_without_storage: bool,
 }
 
 impl NodeFacts {
@@ -85,6 +88,7 @@ impl NodeFacts {
             pods_max,
             images: Images::of_node(node),
             drivers: BTreeMap::new(),
+            is_without_storage: is_excluded_from_storage(node) || fencing::is_lease_revoked(node),
         })
     }
 }

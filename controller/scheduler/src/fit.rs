@@ -31,6 +31,7 @@ pub enum Reason<'a> {
     NoDriver(&'a str),
     TooManyVolumes,
     NoStorage,
+    ExcludedFromStorage,
     Devices,
 }
 
@@ -54,6 +55,7 @@ impl Reason<'_> {
             | Reason::Volume
             | Reason::NoDriver(_)
             | Reason::NoStorage
+            | Reason::ExcludedFromStorage
             | Reason::Devices => false,
         }
     }
@@ -90,6 +92,7 @@ impl fmt::Display for Reason<'_> {
             Reason::NoDriver(driver) => return write!(f, "node(s) didn't have the CSI driver {driver}"),
             Reason::TooManyVolumes => "node(s) exceed max volume count",
             Reason::NoStorage => "node(s) did not have enough free storage",
+            Reason::ExcludedFromStorage => "node(s) were excluded from replicated storage",
             Reason::Devices => "cannot allocate all claims",
             Reason::Volume => "node(s) didn't match PersistentVolume's node affinity",
         })
@@ -163,6 +166,9 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
 
 /// Checks the node's CSI drivers, volume limits and storage capacity. A volume that is already attached counts once.
 fn check_csi<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option<Reason<'a>> {
+    if facts.is_without_storage && !storage.replicated.is_empty() {
+        return Some(Reason::ExcludedFromStorage);
+    }
     if !storage
         .capacity_topologies
         .iter()

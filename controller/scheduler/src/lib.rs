@@ -50,6 +50,7 @@ mod images;
 mod links;
 mod node;
 mod order;
+mod pins;
 mod place;
 mod pod_claims;
 mod pods;

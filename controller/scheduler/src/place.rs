@@ -4,10 +4,10 @@ use crate::class::Strategy;
 use crate::explain::{explain, unmet_message};
 use crate::ids::{ClassId, NodeId, PodId};
 use crate::pods::PodState;
-use crate::queue::back_off;
+use crate::queue::{Parked, back_off};
 use crate::state::State;
 use crate::storage::Unmet;
-use crate::{Decision, Key, Scheduler, choice};
+use crate::{Decision, Key, Scheduler, choice, pins};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,10 @@ impl Scheduler {
                 Ok(Ok(node)) => decisions.push(self.assume(pod, node)),
                 Ok(Err(message)) => match self.preempt(class, pod, now, &message) {
                     Some(preemption) => decisions.push(preemption),
-                    None => self.queue.park(class, now, self.state.log.end(), message),
+                    None => {
+                        let pinned_node = pins::pinned_node(&self.state, &self.state.classes[class]);
+                        self.queue.park(class, now, self.state.log.end(), pinned_node, message);
+                    }
                 },
                 Err(_) => decisions.extend(self.fail_pod(pod, now)),
             }
@@ -78,7 +81,7 @@ impl Scheduler {
             return self.choose_with_devices(class.id, random).map_err(Arc::from);
         }
 
-        let pinned_node = state.pinned_node(class);
+        let pinned_node = pins::pinned_node(state, class);
         let chosen = match class.facts.strategy {
             _ if pinned_node.is_some() => pinned_node.filter(|id| choice::fits(state, class, &state.nodes.slab[*id])),
             Strategy::RoundRobin => choice::next(state, class, self.last_round_robin.as_deref()),
@@ -159,7 +162,7 @@ impl Scheduler {
             if parked.at_latest <= now {
                 woken.push(class);
             } else if parked.seen != log_end && parked.not_before <= now {
-                if may_be_helped(&self.state, class, parked.seen) {
+                if may_be_helped(&self.state, class, parked) {
                     woken.push(class);
                 } else {
                     unaffected.push(class);
@@ -176,11 +179,11 @@ impl Scheduler {
     }
 }
 
-/// Whether any change since that position could help an unschedulable class.
-fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
+/// Whether any change since it was parked could help an unschedulable class.
+fn may_be_helped(state: &State, class: ClassId, parked: &Parked) -> bool {
     use crate::changelog::Event::Freed;
 
-    let Some(mut changes) = state.log.since(since) else { return true };
+    let Some(mut changes) = state.log.since(parked.seen) else { return true };
     let class = &state.classes[class];
 
     if class.facts.storage.unmet.is_some() {
@@ -189,6 +192,12 @@ fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
     }
     if !class.facts.storage.exclusive.is_empty() {
         return !state.has_claim_conflict(class);
+    }
+
+    // A change on the node that it was pinned to can free it to go to any other.
+    let pinned_node = pins::pinned_node(state, class);
+    if pinned_node != parked.pinned_node {
+        return true;
     }
     if class.links.fits_with_more_pods() {
         return changes.next().is_some();
@@ -199,5 +208,6 @@ fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
     }
 
     let fits = |id| state.nodes.slab.get(id).is_some_and(|node| choice::fits(state, class, node));
-    changes.any(|(id, event)| event == Freed && fits(id)) && !skiff_types::bug!("room_wakes_nobody")
+    let is_allowed = |id| pinned_node.is_none_or(|pinned_node| pinned_node == id);
+    changes.any(|(id, event)| event == Freed && is_allowed(id) && fits(id)) && !skiff_types::bug!("room_wakes_nobody")
 }

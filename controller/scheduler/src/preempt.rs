@@ -12,7 +12,7 @@ use crate::ids::{ClassId, IdSet, NodeId, PodId};
 use crate::node::PodCount;
 use crate::pods::{Pod, PodState};
 use crate::topology_rules::Part;
-use crate::{Decision, Key, Scheduler, View};
+use crate::{Decision, Key, Scheduler, View, pins};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use skiff_objects::requirement::{Labels, Selector};
 use std::cmp::Reverse;
@@ -123,7 +123,7 @@ impl Scheduler {
     fn candidates(&self, class: ClassId, occupied: &IdSet<NodeId>) -> Vec<NodeId> {
         let state = &self.state;
         let class = &state.classes[class];
-        let pinned_node = state.pinned_node(class);
+        let pinned_node = pins::pinned_node(state, class);
         let may_help = |id: NodeId, node: &crate::node::Node| {
             let mut helps = occupied.contains(&id) && pinned_node.is_none_or(|pinned_node| pinned_node == id);
             if fit::check(node, &class.facts, |reason| helps &= reason.is_resolvable_by_preemption()) {

@@ -4,7 +4,7 @@
 //! does, so the entire class is parked until a change could help, or for at most [`PARKED_MAX`]. Each fruitless retry
 //! increases its backoff. A pod whose binding failed backs off individually.
 
-use crate::ids::{ClassId, IdMap, PodId};
+use crate::ids::{ClassId, IdMap, NodeId, PodId};
 use skiff_view::Key;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -40,6 +40,8 @@ pub struct Parked {
     pub message: Arc<str>,
     /// The changelog position up to which no change helped.
     pub seen: u64,
+    /// The only node that was tried, because other pods there share a volume.
+    pub pinned_node: Option<NodeId>,
     pub not_before: Duration,
     pub at_latest: Duration,
 }
@@ -128,13 +130,13 @@ impl Queue {
     }
 
     /// Parks an unschedulable class, and queues its pods for reporting.
-    pub fn park(&mut self, class: ClassId, now: Duration, seen: u64, message: Arc<str>) {
+    pub fn park(&mut self, class: ClassId, now: Duration, seen: u64, pinned_node: Option<NodeId>, message: Arc<str>) {
         let mut unreported = Vec::new();
         self.update_subqueue(class, |subqueue| {
             unreported.extend(subqueue.pods.iter().map(|entry| entry.pod));
             let not_before = now + back_off(subqueue.failed_attempts);
             subqueue.failed_attempts += 1;
-            subqueue.parked = Some(Parked { message, seen, not_before, at_latest: now + PARKED_MAX });
+            subqueue.parked = Some(Parked { message, seen, pinned_node, not_before, at_latest: now + PARKED_MAX });
         });
         self.unreported.extend(unreported);
     }
@@ -257,7 +259,7 @@ mod tests {
         let mut delays = Vec::new();
 
         for _ in 0..6 {
-            queue.park(class, Duration::ZERO, 7, "why".into());
+            queue.park(class, Duration::ZERO, 7, None, "why".into());
             assert_eq!(queue.first(), None);
             queue.unreported.clear();
             assert_eq!(queue.next_due(7), Some(PARKED_MAX));
@@ -267,7 +269,7 @@ mod tests {
 
         assert_eq!(delays, [0, 1, 2, 4, 8, 10]);
         queue.placed(class);
-        queue.park(class, Duration::ZERO, 7, "why".into());
+        queue.park(class, Duration::ZERO, 7, None, "why".into());
         queue.add(class, 0, arrival(1, "behind", 1));
         assert_eq!((queue.first(), queue.message(class).map(|m| &**m)), (None, Some("why")));
 
@@ -276,7 +278,7 @@ mod tests {
             reported.extend(queue.next_unreported());
             queue.unpark(class);
             // The message changes before all pods have been reported.
-            queue.park(class, Duration::ZERO, 7, "another".into());
+            queue.park(class, Duration::ZERO, 7, None, "another".into());
         }
 
         assert_eq!(reported, [Id::new(0), Id::new(1), Id::new(0)]);

@@ -7,7 +7,7 @@ use crate::explain::{explain, unmet_message};
 use crate::ids::{ClassId, NodeId, PodId};
 use crate::storage::Unmet;
 use crate::topology_rules::Part;
-use crate::{Decision, Key, Scheduler, choice};
+use crate::{Decision, Key, Scheduler, choice, pins};
 use skiff_objects::devices::is_reserved;
 
 impl Scheduler {
@@ -21,7 +21,7 @@ impl Scheduler {
         let unschedulable = |reason: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(reason));
         let mut search = Search::new(&self.devices, &class.facts.devices).map_err(unschedulable)?;
 
-        let pinned_node = state.pinned_node(class);
+        let pinned_node = pins::pinned_node(state, class);
         let nodes = state.nodes.iter().filter(|(id, _)| pinned_node.is_none_or(|pinned_node| pinned_node == *id));
         let mut nodes: Vec<_> = nodes
             .filter_map(|(id, node)| Some((choice::evaluate(state, class, id, node, Part::All)?, id, node)))

@@ -23,8 +23,8 @@ pub struct State {
     by_uid: HashMap<Box<str>, OwnerId>,
     pub topology: Topology,
     pub namespaces: HashMap<String, Labels>,
-    /// For each PVC that is not provisioned yet, its pod counts by node.
-    pending_claims: HashMap<Key, IdMap<NodeId, u32>>,
+    /// For each PVC that is replicated or not provisioned yet, its pod counts by node.
+    open_claims: HashMap<Key, IdMap<NodeId, PodCount>>,
     /// For each `ReadWriteOncePod` PVC in use, the number of its pods.
     exclusive_claims: HashMap<Key, u32>,
     /// The log of node changes.
@@ -140,11 +140,13 @@ impl State {
         }
 
         for claim in &class.facts.storage.open {
-            let pods_by_node = self.pending_claims.entry(claim.clone()).or_default();
-            adjust(pods_by_node.entry(node_id).or_default(), pods.pods);
-            pods_by_node.retain(|_, pods| *pods > 0);
+            let pods_by_node = self.open_claims.entry(claim.clone()).or_default();
+            let users = pods_by_node.entry(node_id).or_default();
+            adjust(&mut users.pods, pods.pods);
+            adjust(&mut users.ending, pods.ending);
+            pods_by_node.retain(|_, users| users.pods > 0);
             if pods_by_node.is_empty() {
-                self.pending_claims.remove(claim);
+                self.open_claims.remove(claim);
             }
         }
         for claim in &class.facts.storage.exclusive {
@@ -236,11 +238,9 @@ impl State {
         self.log.push_everything();
     }
 
-    /// The node that the class is pinned to, because other pods there share one of its open PVCs.
-    pub fn pinned_node(&self, class: &Class) -> Option<NodeId> {
-        let open = class.facts.storage.open.iter().filter(|_| !skiff_types::bug!("open_claims_not_shared"));
-        let mut pending_claims = open.filter_map(|claim| self.pending_claims.get(claim));
-        pending_claims.find_map(|pods_by_node| pods_by_node.keys().min().copied())
+    /// The nodes whose pods use an open PVC.
+    pub fn users_of(&self, claim: &Key) -> impl Iterator<Item = (NodeId, PodCount)> {
+        self.open_claims.get(claim).into_iter().flatten().map(|(node, users)| (*node, *users))
     }
 
     /// Whether another pod uses one of the class's `ReadWriteOncePod` PVCs.

@@ -87,6 +87,8 @@ pub struct Storage {
     /// The node affinity of each restricted volume. One term of each must match.
     pub reach: Vec<Vec<NodeTerm>>,
     pub open: Vec<Key>,
+    /// Those of `open` that are bound to a replicated volume.
+    pub replicated: Vec<Key>,
     /// `ReadWriteOncePod` PVCs.
     pub exclusive: Vec<Key>,
     /// Its CSI volumes, by driver and claim.
@@ -138,6 +140,7 @@ impl Storage {
             storage.csi_volumes.extend(external.map(|csi| (csi.driver.clone(), key.clone())));
             if view.is_replicated(&key) {
                 storage.open.push(key.clone());
+                storage.replicated.push(key.clone());
             }
 
             match view.claim_state(&key) {

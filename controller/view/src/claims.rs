@@ -5,18 +5,25 @@
 use crate::pod::Pod;
 use crate::view::View;
 use k8s_openapi::api::core::v1::{
-    NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+    Node, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use skiff_objects::object::Key;
 use skiff_objects::requirement::{Labels, NodeTerm, Selector};
-use skiff_types::fencing::{has_one_writer, only_node, runs_once};
+use skiff_types::fencing::{annotation, has_one_writer, only_node, runs_once};
 use skiff_types::quantity::Quantity;
 use skiff_types::replicated;
 pub use skiff_types::volume_moves::is_held;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The annotation of a faulty storage machine's Node while its copy of the replicated volumes is not used.
+pub const STORAGE_EXCLUDED: &str = "skiff.dev/storage-excluded";
+
+pub fn is_excluded_from_storage(node: &Node) -> bool {
+    annotation(node, STORAGE_EXCLUDED).is_some()
+}
 
 /// The legacy annotation that predates `storageClassName`.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
@@ -173,6 +180,11 @@ impl View {
         let driver = self.csi_drivers.get(&Key::new("", replicated::DRIVER));
         let machines = driver.and_then(|driver| skiff_types::meta::annotation(&driver.json, replicated::MACHINES));
         machines.unwrap_or_default().split_terminator(',').map(String::from).collect()
+    }
+
+    /// Whether the leader has taken a faulty storage machine out, so that pods with replicated volumes must leave it.
+    pub fn is_excluded_from_storage(&self, node: &str) -> bool {
+        self.nodes.get(&Key::new("", node)).is_some_and(|node| is_excluded_from_storage(node))
     }
 
     pub fn claim_state(&self, key: &Key) -> ClaimState<'_> {

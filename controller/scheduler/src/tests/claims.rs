@@ -2,7 +2,8 @@
 //! Volumes", "Storage Classes" (`volumeBindingMode`).
 
 use super::*;
-use skiff_types::local_volumes;
+use skiff_types::{fencing, local_volumes};
+use skiff_view::claims::STORAGE_EXCLUDED;
 
 fn with_claim(name: &str, claim: &str) -> Value {
     pod(name, "1", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}))
@@ -224,9 +225,8 @@ fn pod_needs_csi_driver_with_capacity() {
     check(&["open"], &[on("n2"), on("n3"), tracks(), has("n2", "1Mi"), has("n3", "1Gi")], &["p0 n3"]);
 }
 
-/// Otherwise a rolling update would wait forever for the volume that its old pod has.
-#[test]
-fn pods_sharing_a_replicated_volume_stay_together() {
+/// The pod `old` has the replicated volume on `n2`, and `new` is to share it.
+fn sharing_a_replicated_volume() -> View {
     let driver = skiff_types::replicated::DRIVER;
     let mut replicated = volume("n1", "c");
     replicated["spec"]["csi"]["driver"] = driver.into();
@@ -234,10 +234,90 @@ fn pods_sharing_a_replicated_volume_stay_together() {
     let mut storage = vec![("persistentvolumeclaims", "c", claim("", "v")), ("persistentvolumes", "v", replicated)];
     storage.extend(["n1", "n2", "n3"].map(|node| ("csinodes", node, json!({"spec": {"drivers": [{"name": driver}]}}))));
 
+    world(&[old_pod(), with_claim("new", "c")], &storage)
+}
+
+fn old_pod() -> Value {
     let mut old = with_claim("old", "c");
     old["spec"]["nodeName"] = "n2".into();
-    let mut scheduler = Scheduler::default();
-    scheduler.reset(&world(&[old, with_claim("new", "c")], &storage));
+    old
+}
 
-    assert_eq!(decide(&mut scheduler), ["new n2"]);
+fn annotated_node(name: &str, key: &str, value: &str) -> Value {
+    let mut node = node(name, "4", json!({}));
+    node["metadata"]["annotations"] = json!({key: value});
+    node
+}
+
+fn put_old_pod(view: &mut View, pod: Option<Value>) -> Change {
+    let bytes = pod.map(|pod| pod.to_string().into_bytes());
+    view.apply(&Resource::new("", "v1", "pods"), &Key::new("d", "old"), bytes.as_deref()).unwrap()
+}
+
+fn terminating_pod() -> Value {
+    let mut pod = old_pod();
+    pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    pod
+}
+
+/// Otherwise a rolling update would wait forever for the volume that its old pod has.
+#[test]
+fn pods_sharing_a_replicated_volume_stay_together() {
+    for old in [old_pod(), terminating_pod()] {
+        let mut view = sharing_a_replicated_volume();
+        put_old_pod(&mut view, Some(old));
+        let mut scheduler = Scheduler::default();
+        scheduler.reset(&view);
+
+        assert_eq!(decide(&mut scheduler), ["new n2"]);
+    }
+}
+
+#[test]
+fn a_pod_that_waits_for_a_cordoned_node_is_placed_once_nothing_holds_its_volume_there() {
+    let check = |what: &str, change: &dyn Fn(&mut View) -> Change, expected: &str| {
+        let mut view = sharing_a_replicated_volume();
+        put(&mut view, "nodes", "n2", node("n2", "4", json!({"unschedulable": true})));
+        let mut scheduler = Scheduler::default();
+        scheduler.reset(&view);
+        assert!(decide(&mut scheduler)[0].contains("1 node(s) were unschedulable"), "{what}");
+
+        let change = change(&mut view);
+        scheduler.update(&view, &[change]);
+        assert_eq!(decide(&mut scheduler), [expected], "{what}");
+    };
+
+    let mut finished = old_pod();
+    finished["status"] = json!({"phase": "Succeeded"});
+    check("the other pod is gone", &|view| put_old_pod(view, None), "new n1");
+    check("it is terminating", &|view| put_old_pod(view, Some(terminating_pod())), "new n1");
+    check("it has finished", &|view| put_old_pod(view, Some(finished.clone())), "new n1");
+
+    let lost = annotated_node("n2", fencing::LEASE_WITHHELD, fencing::REVOKED);
+    let faulty = annotated_node("n2", STORAGE_EXCLUDED, "its disk hangs");
+    let delete = |view: &mut View| view.apply(&Resource::new("", "v1", "nodes"), &Key::new("", "n2"), None).unwrap();
+    check("the node is lost", &|view| put(view, "nodes", "n2", lost.clone()), "new n1");
+    check("it is faulty", &|view| put(view, "nodes", "n2", faulty.clone()), "new n1");
+    check("it is deleted", &delete, "new n1");
+    check("it is uncordoned", &|view| put(view, "nodes", "n2", node("n2", "4", json!({}))), "new n2");
+}
+
+#[test]
+fn an_excluded_node_gets_no_replicated_volume_until_it_is_back() {
+    let mut view = sharing_a_replicated_volume();
+    put_old_pod(&mut view, None);
+    for name in ["n1", "n2", "n3"] {
+        put(&mut view, "nodes", name, annotated_node(name, STORAGE_EXCLUDED, "its disk hangs"));
+    }
+    let plain = pod("plain", "1", json!({})).to_string();
+    view.apply(&Resource::new("", "v1", "pods"), &Key::new("d", "plain"), Some(plain.as_bytes())).unwrap();
+
+    let mut scheduler = Scheduler::default();
+    scheduler.reset(&view);
+    let excluded = "0/3 nodes are available: 3 node(s) were excluded from replicated storage";
+    assert_eq!(decide(&mut scheduler), ["plain n1", excluded]);
+
+    let back = put(&mut view, "nodes", "n3", node("n3", "4", json!({})));
+    scheduler.update(&view, &[back]);
+    assert_eq!(decide(&mut scheduler), ["new n3"]);
 }

@@ -8,6 +8,7 @@ use crate::classes::Class;
 use crate::fit;
 use crate::ids::NodeId;
 use crate::node::Node;
+use crate::pins;
 use crate::pods::PodState;
 use crate::topology::labels_of;
 use crate::topology_rules::Part;
@@ -23,7 +24,7 @@ pub fn check(scheduler: &Scheduler, class: &Class, chosen: Option<NodeId>) {
         .iter()
         .filter(|(_, node)| fit::check(node, &class.facts, |_| {}) && world.takes(node, &class.facts))
         .map(|(id, _)| id)
-        .filter(|id| state.pinned_node(class).is_none_or(|home| home == *id))
+        .filter(|id| pins::pinned_node(state, class).is_none_or(|home| home == *id))
         .collect();
 
     assert_eq!(chosen.is_some(), !fitting.is_empty(), "somewhere is where it fits");
@@ -31,7 +32,7 @@ pub fn check(scheduler: &Scheduler, class: &Class, chosen: Option<NodeId>) {
         assert!(fitting.contains(&chosen), "it does not fit on {}: {:?}", state.nodes.slab[chosen].name, class.facts);
     }
 
-    if class.facts.strategy == Strategy::Best && state.pinned_node(class).is_none() {
+    if class.facts.strategy == Strategy::Best && pins::pinned_node(state, class).is_none() {
         let all =
             state.nodes.iter().filter_map(|(id, n)| Some((choice::evaluate(state, class, id, n, Part::All)?, id)));
         assert_eq!(chosen, all.min().map(|(_, id)| id), "the order finds the best of all nodes");
