@@ -95,7 +95,7 @@ pub use pressure::soft::{GracePeriods, InvalidGracePeriods, SoftEviction};
 pub use pressure::thresholds::{InvalidBound, InvalidThresholds, Thresholds};
 pub use report::Report;
 pub use spec::bounds::ContainerDefaults;
-pub use spec::critical::is_static;
+pub use spec::critical::{Tier, is_static};
 pub use spec::fields::DownwardContext;
 pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};

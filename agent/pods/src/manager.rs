@@ -21,7 +21,7 @@ use crate::objects::Key;
 use crate::orphans;
 use crate::pressure::conditions::PressureState;
 use crate::report::Report;
-use crate::spec::critical::is_static;
+use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
 use crate::streams::directory::PodDirectory;
@@ -121,10 +121,9 @@ impl PodManager {
         self.moves.clone()
     }
 
-    /// Terminates all pods for node shutdown, with one period for regular pods and one for critical pods. Returns how
-    /// many are still running.
-    pub async fn shut_down(&self, periods: [Duration; 2]) -> usize {
-        shutdown::run(&self.ctx, &self.directory, periods).await
+    /// Terminates the pods up to a tier for node shutdown. Returns how many of them are still running.
+    pub async fn shut_down(&self, tier: Tier, grace_max: Duration) -> usize {
+        shutdown::run(&self.ctx, &self.directory, tier, grace_max).await
     }
 
     /// The logs of present and deleted pods, with their earlier runs.

@@ -108,6 +108,8 @@ pub struct Termination {
     pub exits: Vec<(String, i32)>,
     /// Type and status of its conditions.
     pub conditions: Vec<(String, String)>,
+    /// A shutdown of its node terminated or rejected it.
+    pub is_by_shutdown: bool,
 }
 
 /// The decoded fields of a pod's JSON.
@@ -125,6 +127,7 @@ impl Decode for PodJson {}
 #[serde(default, rename_all = "camelCase")]
 struct Status {
     phase: String,
+    reason: Option<String>,
     #[serde(rename = "podIP")]
     pod_ip: String,
     #[serde(rename = "podIPs")]
@@ -221,6 +224,7 @@ impl Status {
         let terminated =
             || self.containers().filter_map(|container| Some((container, container.state.terminated.as_ref()?)));
         Some(Box::new(Termination {
+            is_by_shutdown: matches!(self.reason.as_deref(), Some("Terminated" | "NodeShutdown")),
             at: terminated().filter_map(|(_, termination)| termination.finished_at).max(),
             exits: terminated().map(|(container, exit)| (container.name.clone(), exit.exit_code)).collect(),
             conditions: self

@@ -1,6 +1,9 @@
 //! The decisions that create, mount or delete data. They do no I/O: callers read the state, decide here, then act.
 
 pub mod attach;
+pub mod check;
 pub mod daemons;
 pub mod garbage;
+pub mod shutdown;
 pub mod space;
+pub mod trash;

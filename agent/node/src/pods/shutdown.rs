@@ -8,7 +8,7 @@ use crate::context::Agent;
 use anyhow::{Context as _, ensure};
 use skiff_daemon::debug::{DebugRequest, ProcessReport};
 use skiff_daemon::tasks::TaskResult;
-use skiff_pods::PodManager;
+use skiff_pods::{PodManager, Tier};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -17,9 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
 
 /// Maximum wait for the servers to record the pods' termination; they may be down themselves.
 const STATUS_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Ceph outlasts the grace period of other machines' pods by this much, for their kill and unmount.
+const UNMOUNT_TIME: Duration = Duration::from_secs(10);
 const DEBUG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Gracefully terminate this node's pods before host shutdown; the node accepts no pods until its agent restarts
@@ -122,7 +125,7 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
     let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
     link.change_state(|state| state.is_shutting_down = true);
-    let remaining_pods = pods.shut_down(periods).await;
+    let remaining_pods = terminate_pods(pods, agent, periods).await;
 
     let mut tables = link.tables();
     let all_terminated = tables.wait_for(|tables| {
@@ -135,4 +138,18 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
     });
     let _ = tokio::time::timeout(STATUS_SYNC_TIMEOUT, all_terminated).await;
     Ok(client.write_all(remaining_pods.to_string().as_bytes()).await?)
+}
+
+/// Returns how many pods are still running. Ceph's pods are static, and other machines may need them too.
+async fn terminate_pods(pods: &PodManager, agent: &Agent, [ordinary, critical]: [Duration; 2]) -> usize {
+    let stopped = watch::Sender::new(false);
+    let users_of_volumes = async {
+        pods.shut_down(Tier::Regular, ordinary).await;
+        pods.shut_down(Tier::Critical, critical).await;
+        stopped.send_replace(true);
+    };
+
+    let ceph = agent.storage.outlast_volumes(stopped.subscribe(), ordinary.saturating_add(UNMOUNT_TIME));
+    tokio::join!(users_of_volumes, ceph);
+    pods.shut_down(Tier::Static, critical).await
 }

@@ -6,7 +6,7 @@ use crate::eviction::shutdown::{REJECTED, TERMINATED};
 use crate::life::observed::Sandbox;
 use crate::life::plan::{Action, EVICTED};
 use crate::outcome::PodOutcome;
-use crate::spec::critical::{is_critical, is_static};
+use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::identity;
 
 impl PodActor {
@@ -25,9 +25,7 @@ impl PodActor {
         if let Some(eviction) = pressure_state.evicted.filter(|eviction| eviction.uid == identity(self.pod()).uid) {
             self.disrupt(EVICTED, &eviction.message, eviction.grace_seconds).await;
         }
-        if let Some(shutdown) =
-            pressure_state.shutdown.filter(|shutdown| shutdown.with_critical || !is_critical(self.pod()))
-        {
+        if let Some(shutdown) = pressure_state.shutdown.filter(|shutdown| Tier::of(self.pod()) <= shutdown.tier) {
             let message = "Pod was terminated in response to imminent node shutdown.";
             self.disrupt(TERMINATED, message, shutdown.grace_seconds).await;
         }

@@ -4,7 +4,7 @@ use crate::life::plan::EVICTED;
 use crate::outcome::PodOutcome;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
-use crate::spec::critical::is_critical;
+use crate::spec::critical::{Tier, is_critical};
 use crate::spec::resources::qos_class;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use skiff_types::taints::tolerates;
@@ -39,7 +39,7 @@ pub struct PressureState {
 /// The current shutdown phase and its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shutdown {
-    pub with_critical: bool,
+    pub tier: Tier,
     pub grace_seconds: u64,
 }
 

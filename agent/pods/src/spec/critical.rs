@@ -5,6 +5,24 @@ use k8s_openapi::api::core::v1::Pod;
 /// `system-cluster-critical`, the lower of the two system priorities.
 const CRITICAL: i32 = 2_000_000_000;
 
+/// The order in which pods are terminated at a shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    Regular,
+    Critical,
+    Static,
+}
+
+impl Tier {
+    pub fn of(pod: &Pod) -> Tier {
+        match (is_static(pod), is_critical(pod)) {
+            (true, _) => Tier::Static,
+            (false, true) => Tier::Critical,
+            (false, false) => Tier::Regular,
+        }
+    }
+}
+
 /// As in the kubelet, a pod is critical if it has a system priority or is static.
 pub fn is_critical(pod: &Pod) -> bool {
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);

@@ -1,5 +1,5 @@
 //! Pod garbage collector: force-deletes pods whose node is deleted or out of service and terminating pods that were
-//! never scheduled, and clears stale disruption conditions.
+//! never scheduled, deletes the replicas that a shutdown left behind, and clears stale disruption conditions.
 //!
 //! Source of the rules: kube-controller-manager's pod garbage collector; Kubernetes documentation, "Non-graceful node
 //! shutdown handling".
@@ -62,7 +62,9 @@ impl Controller for OrphanedPods {
                 on_node.filter(|_| !is_forgotten).collect()
             }
             "nodes" => {
-                let marked = view.pods_on(&change.key.name).filter(|(_, pod)| is_marked_orphaned(pod));
+                let marked = view
+                    .pods_on(&change.key.name)
+                    .filter(|(_, pod)| is_marked_orphaned(pod) || is_left_by_shutdown(pod));
                 marked.map(|(key, _)| key.clone()).collect()
             }
             _ => Vec::new(),
@@ -84,6 +86,8 @@ impl Controller for OrphanedPods {
             }
             Some(None) => collect_orphan(context, key, pod, &mut plan),
             Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
+            // Until the node is back, the pod shows why its replica has moved.
+            Some(Some(node)) if is_left_by_shutdown(pod) && is_ready(node) => plan.push(force_delete(key, pod)),
             // The node has joined again. It gets a lease once the mark is gone, and another deletion starts a new wait.
             Some(Some(_)) if is_marked_orphaned(pod) && !pod.is_finished() => {
                 plan.push(pods::clear_disrupted(pod, context.now))
@@ -109,6 +113,13 @@ fn collect_unscheduled(context: &Context<'_>, key: &Key, pod: &Pod, plan: &mut P
         Some(deleted_at) => plan.requeue_at(after(deleted_at, DELETION_TIME)),
         None => plan.push(force_delete(key, pod)),
     }
+}
+
+/// Other controllers delete or count their own finished pods, and a pod without one is the only record of itself.
+fn is_left_by_shutdown(pod: &Pod) -> bool {
+    let is_replica =
+        pod.identity.controller().is_some_and(|owner| matches!(&*owner.kind, "ReplicaSet" | "ReplicationController"));
+    is_replica && !pod.is_deleting() && pod.end.as_ref().is_some_and(|end| end.is_by_shutdown)
 }
 
 fn is_marked_orphaned(pod: &Pod) -> bool {

@@ -33,6 +33,22 @@ const TERMINATION: [&str; 3] = [
 ];
 
 #[test]
+fn deletes_replicas_that_a_shutdown_ended_once_their_node_is_back() {
+    for (kind, reason, ready, expected) in [
+        ("ReplicaSet", "Terminated", "True", &TERMINATION[2..]),
+        ("ReplicaSet", "NodeShutdown", "True", &TERMINATION[2..]),
+        ("ReplicaSet", "Terminated", "False", &[]),
+        ("ReplicaSet", "Evicted", "True", &[]),
+        ("Job", "Terminated", "True", &[]),
+    ] {
+        let node = object("v1", "Node", "n", json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}));
+        let ended = json!({"metadata": {"ownerReferences": owned_by("apps/v1", kind, "web")},
+            "status": {"phase": "Failed", "reason": reason}});
+        assert_plan(&format!("{kind} {reason} {ready}"), World::of([node, merged(pod("n", OLD), ended)]), expected);
+    }
+}
+
+#[test]
 fn deletes_pod_of_deleted_node() {
     let node = || object("v1", "Node", "n", json!({}));
     assert_plan("its node exists", World::of([node(), pod("n", OLD)]), &[]);
