@@ -2,7 +2,9 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod drain;
 pub mod edit;
+pub mod faults;
 pub mod plan;
 pub mod status;
 #[cfg(test)]

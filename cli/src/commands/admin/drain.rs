@@ -7,6 +7,7 @@ use crate::commands::shared::{KubeconfigArgs, print_text, storage};
 use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
+use skiff_apiserver::DRAIN_GUARD;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_storage::request::Request;
@@ -92,7 +93,8 @@ fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<(Key, Va
     for (key, pod) in cluster.view.pods_on(&options.node).filter(|(_, pod)| !pod.is_finished()) {
         let object = cluster.object(key)?;
         let owner = meta::controller_of(object).and_then(|owner| owner["kind"].as_str());
-        if owner == Some("DaemonSet") || meta::annotation(object, "kubernetes.io/config.mirror").is_some() {
+        let is_mirror = meta::annotation(object, "kubernetes.io/config.mirror").is_some();
+        if owner == Some("DaemonSet") || is_mirror || guard_reason(object).is_some() {
             continue;
         }
 
@@ -111,6 +113,11 @@ fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<(Key, Va
 
     pods.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(pods)
+}
+
+/// Why the node must stay online, if this is the pod that guards a storage machine.
+fn guard_reason(pod: &Value) -> Option<&str> {
+    meta::annotation(pod, DRAIN_GUARD).filter(|_| pod["metadata"]["namespace"] == "kube-system")
 }
 
 fn groups_on(cluster: &WhatIf, node: &str) -> Vec<Group> {
@@ -154,6 +161,14 @@ async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<()> {
         let mut waiting = None;
         for (key, pod) in evictable(&cluster, options)? {
             waiting = Some(format!("the pod {key} {}", evict(api, &key, &pod).await?));
+        }
+        // Another drain may have started since the first check.
+        for (key, _) in cluster.view.pods_on(&options.node) {
+            let pod = cluster.object(key)?;
+            if let Some(reason) = guard_reason(pod) {
+                evict(api, key, pod).await?;
+                waiting = Some(format!("replicated storage has not released the node: {reason}"));
+            }
         }
         let Some(waiting) = waiting else { return Ok(()) };
 

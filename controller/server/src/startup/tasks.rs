@@ -71,7 +71,9 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("folders", backup::track_folders);
     tasks.spawn("volume-moves", volumes::run);
     tasks.spawn("storage", storage::run);
+    tasks.spawn("storage-drain-guards", storage::guard_drains);
     tasks.spawn("storage-failover", storage::fail_over);
+    tasks.spawn("storage-faults", storage::watch_machines);
     tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
     tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
     tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));

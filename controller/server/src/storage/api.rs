@@ -1,22 +1,21 @@
 //! Serves `skiff storage`. A request only checks and stores the spec, and the leader carries it out.
 
-use super::{machines, stored};
+use super::{guards, machines, stored};
 use crate::ServerState;
 use crate::volumes::check_servers;
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::try_join_all;
 use http::Method;
-use skiff_json::{Value, json};
-use skiff_storage::observed::{CephState, DELETED, TEMPORARY, even_capacity_bytes};
+use skiff_json::json;
+use skiff_storage::observed::{DELETED, TEMPORARY, TRASH, even_capacity_bytes};
 use skiff_storage::request::{Machine, PATH, Request};
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status, size};
 use skiff_storage_controller::{World, edit, status};
 use skiff_types::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
-use skiff_view::Key;
 use skiff_view::claims::claim_of;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -203,7 +202,8 @@ fn check_unused(server: &ServerState, world: &World) -> Result<()> {
     );
 
     let images = world.ceph.iter().flat_map(|ceph| ceph.images.iter().flatten()).map(|(name, _)| name.as_str());
-    let orphans: Vec<_> = images.filter(|name| !name.starts_with(DELETED) && !name.starts_with(TEMPORARY)).collect();
+    let orphans: Vec<_> =
+        images.filter(|name| ![DELETED, TEMPORARY, TRASH].iter().any(|prefix| name.starts_with(prefix))).collect();
     ensure!(
         orphans.is_empty(),
         "Ceph has volumes without a PersistentVolume: {}; see \"Volumes without a claim\" in docs/tasks/replicated-storage.md",
@@ -217,19 +217,8 @@ async fn check_stop(server: &ServerState, spec: &Spec, node: &str) -> Result<()>
         return Ok(());
     }
 
-    let view = server.view.read();
-    let is_cordoned = |name: &str| {
-        view.nodes.get(&Key::new("", name)).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
-    };
-    if let Some(other) = spec.daemons().map(|daemon| &daemon.node).find(|other| *other != node && is_cordoned(other)) {
-        bail!(
-            "node {other} also holds a copy of the replicated volumes, and is drained; run `kubectl uncordon {other}` first"
-        );
-    }
-
-    let ceph = machines::call_any::<CephState>(server, spec, "observe", &Value::Null).await;
-    match ceph.context("the state of replicated storage is unknown")?.reason_to_stay(spec, node) {
-        Some(reason) => bail!("{reason}; wait until `skiff storage status` is healthy"),
+    match guards::observe(server, spec.clone()).await.objection(node) {
+        Some(objection) => bail!("{objection}"),
         None => Ok(()),
     }
 }

@@ -1,5 +1,6 @@
 //! The `eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
 
+use super::eviction_guard;
 use crate::components::admission::{self, Admission, Operation};
 use crate::components::call::Call;
 use crate::components::call::decode;
@@ -48,6 +49,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 
     let pod = state.must_read(&call.kind, call.namespace(), &name, Consistency::Linearizable).await?.decode();
     admission::node::eviction(&call.user, &pod)?;
+    eviction_guard::check(state, call, &pod, delete_options.dry_run).await?;
+
     let phase = meta::str_at(&pod, &["status", "phase"]);
     let is_terminal = matches!(phase, "Succeeded" | "Failed") || meta::is_being_deleted(&pod);
     let is_pending = phase == "Pending";

@@ -5,6 +5,7 @@ pub mod components;
 pub mod connect;
 pub mod container;
 pub mod eviction;
+pub mod eviction_guard;
 pub mod finalize;
 pub mod proxy;
 pub mod reviews;
