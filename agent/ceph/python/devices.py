@@ -20,16 +20,24 @@ LOOP_CTL_GET_FREE = 0x4C82
 LO_FLAGS_AUTOCLEAR = 4
 LO_FLAGS_DIRECT_IO = 16
 MNT_DETACH = 2
+MOUNT_FAILURE = 32
+EXT4_ERROR_FS = 2
 RBD_BUS = Path("/sys/bus/rbd")
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _mapping = threading.Lock()
 
 
+class ExitError(RuntimeError):
+    def __init__(self, program: str, code: int, output: str) -> None:
+        super().__init__(f"{program} exited with {code}: {output.strip()[-400:]}")
+        self.code = code
+
+
 def run(command: list[str], seconds: int = 100, good_codes: tuple[int, ...] = (0,)) -> None:
     done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=seconds, check=False)
     if done.returncode not in good_codes:
-        raise RuntimeError(f"{command[0]} exited with {done.returncode}: {(done.stdout + done.stderr).strip()[-400:]}")
+        raise ExitError(command[0], done.returncode, done.stdout + done.stderr)
 
 
 def _node(name: str) -> str:
@@ -90,26 +98,67 @@ def _attach_loop(file: str, held: contextlib.ExitStack) -> str:
                 return path
 
 
-def file_system_bytes(source: str) -> int | None:
-    """The size in the ext4 superblock, or None if there is none."""
+def superblock(source: str) -> tuple[int, bool] | None:
+    """The size of the ext4 file system and whether it has recorded errors, or None if there is none."""
     with open(source, "rb", buffering=0) as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
-        superblock = os.pread(file.fileno(), 1024, 1024)
+        block = os.pread(file.fileno(), 1024, 1024)
 
-    low, block_shift, magic, high = struct.unpack_from("<4xI16xI28xH278xI", superblock)
-    return int((high << 32 | low) << (10 + block_shift)) if magic == 0xEF53 else None
+    low, block_shift, magic, state, high = struct.unpack_from("<4xI16xI28xHH276xI", block)
+    if magic != 0xEF53 or block_shift > 6 or high >> 16:
+        return None
+    return (high << 32 | low) << (10 + block_shift), bool(state & EXT4_ERROR_FS)
 
 
-def mount(source: str, target: str, options: str) -> None:
+def check(source: str, is_forced: bool) -> str | None:
+    """Repairs a file system that is not mounted. Returns the output if errors remain."""
+    try:
+        run(["e2fsck", "-f", "-y" if is_forced else "-p", source], 86400, good_codes=(0, 1, 2, 3))
+    except ExitError as error:
+        # Other codes mean that it was killed, or could not start.
+        if not 4 <= error.code < 16:
+            raise
+        return " ".join(str(error).split())
+    return None
+
+
+def mount(source: str, target: str, options: str) -> str | dict[str, str]:
     with contextlib.ExitStack() as held:
         device = source if source.startswith("/dev/") else _attach_loop(source, held)
         os.makedirs(target, exist_ok=True)
-        run(["mount", "-t", "ext4", "-o", options, device, target])
+        try:
+            run(["mount", "-t", "ext4", "-o", options, device, target])
+        except ExitError as error:
+            if error.code != MOUNT_FAILURE:
+                raise
+            return {"rejected": " ".join(str(error).split())}
+
+    found = superblock(device)
+    if found is None or found[1]:
+        return "hasErrors"
 
     data = Path(target, "data")
     if not data.exists():
         run(["mkdir", "-m", "0777", str(data)])
         sync(target)
+    return "clean"
+
+
+def has_turned_read_only(target: str) -> bool:
+    """Whether the kernel has stopped a file system. One that was mounted read-only has that option twice."""
+    for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
+        if f" {target} " in line:
+            fields = line.split()
+            state = set(fields[-1].split(","))
+            if state & {"emergency_ro", "shutdown"} or ("ro" in state and "rw" in fields[5].split(",")):
+                return True
+
+    # Some kernels, such as 6.12, shut it down without showing that. They then fail this call before it looks anything up.
+    try:
+        os.getxattr(target, "user.skiff")
+    except OSError as error:
+        return error.errno == errno.EIO
+    return False
 
 
 def bind(source: str, target: str, options: str) -> None:

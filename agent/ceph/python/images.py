@@ -1,8 +1,11 @@
 """RBD images and their snapshots."""
 
 import contextlib
-from typing import Any
+import struct
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, ClassVar
 
+import rados
 import rbd
 from connection import ioctx
 
@@ -10,6 +13,11 @@ from connection import ioctx
 FEATURES = rbd.RBD_FEATURE_LAYERING
 # The metadata of an image that has had a file system. Clones inherit it.
 FORMATTED = "skiff.formatted"
+TRASH = "skiff-trash-"
+
+
+class Trash:
+    settled: ClassVar[dict[str, Any]] = {}
 
 
 def names() -> list[str]:
@@ -20,18 +28,43 @@ def names() -> list[str]:
 def describe(name: str) -> dict[str, Any] | None:
     """The size of an image and of each snapshot, including deleted ones on which a clone depends."""
     with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound), rbd.Image(pool, name, read_only=True) as image:
-        snapshots = {one["name"]: one["size"] for one in image.list_snaps()}
-        return {"bytes": image.size(), "snapshots": snapshots, "wasFormatted": FORMATTED in dict(image.metadata_list())}
+        snapshots = list(image.list_snaps())
+        metadata = dict(image.metadata_list())
+        parent = None
+        with contextlib.suppress(rbd.ImageNotFound):
+            parent = image.get_parent_image_spec()["snap_name"]
+
+        return {
+            "bytes": image.size(),
+            "snapshots": {one["name"]: one["size"] for one in snapshots},
+            "hidden": [one["name"] for one in snapshots if one["namespace"] == rbd.RBD_SNAP_NAMESPACE_TYPE_TRASH],
+            "parent": parent,
+            "metadata": metadata,
+            "wasFormatted": FORMATTED in metadata,
+        }
     return None
 
 
 def describe_all() -> dict[str, dict[str, Any]]:
-    return {name: image for name in names() if (image := describe(name))}
+    """An image in the trash changes only through its snapshots or its parent, so most are read once."""
+    listed = names()
+    known = Trash.settled
+    unknown = [name for name in listed if name not in known]
+    with ThreadPoolExecutor(max_workers=8) as threads:
+        found = known | dict(zip(unknown, threads.map(describe, unknown), strict=True))
+
+    images = {name: image for name in listed if (image := found[name])}
+    Trash.settled = {
+        name: image
+        for name, image in images.items()
+        if name.startswith(TRASH) and not (image["snapshots"] or image["parent"])
+    }
+    return images
 
 
 def incomplete() -> list[str]:
     """The images whose creation or removal is running or was interrupted. They are listed, but cannot be opened."""
-    return [name for name in names() if not describe(name)]
+    return [name for name in names() if not name.startswith(TRASH) and not describe(name)]
 
 
 def is_blank(name: str) -> bool:
@@ -45,6 +78,15 @@ def is_blank(name: str) -> bool:
 def mark_formatted(name: str) -> None:
     with ioctx() as pool, rbd.Image(pool, name) as image:
         image.metadata_set(FORMATTED, "true")
+
+
+def set_metadata(name: str, key: str, value: str | None) -> None:
+    """Does nothing if the image does not exist. None removes the key."""
+    with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound, KeyError), rbd.Image(pool, name) as image:
+        if value is None:
+            image.metadata_remove(key)
+        else:
+            image.metadata_set(key, value)
 
 
 def watchers(name: str) -> list[str]:
@@ -69,9 +111,27 @@ def grow(name: str, size: int) -> None:
             image.resize(size, allow_shrink=False)
 
 
-def rename(name: str, new_name: str) -> None:
-    with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound):
-        rbd.RBD().rename(pool, name, new_name)
+def rename(name: str, new_name: str) -> bool:
+    """Returns whether the new name exists. It completes a call that was interrupted.
+
+    Ceph writes the new name's object, changes the directory, and removes the old name's object. The second step decides.
+    """
+    with ioctx() as pool:
+        try:
+            rbd.RBD().rename(pool, name, new_name)
+        except rbd.ImageNotFound:
+            pass
+        except rbd.ImageExists:
+            if name in names():
+                encoded_id = pool.read(f"rbd_id.{new_name}")
+                request = b"".join(struct.pack("<I", len(text)) + text for text in (name.encode(), new_name.encode()))
+                pool.execute("rbd_directory", "rbd", "dir_rename_image", request + encoded_id)
+
+        listed = names()
+        if name not in listed:
+            with contextlib.suppress(rados.ObjectNotFound):
+                pool.remove_object(f"rbd_id.{name}")
+        return new_name in listed
 
 
 def remove(name: str) -> None:

@@ -7,8 +7,6 @@ import ctypes
 import os
 import sys
 
-from watchdog import Watchdog
-
 PR_SET_IO_FLUSHER = 57
 
 
@@ -20,6 +18,9 @@ def main(marker: str, command: list[str]) -> None:
     arguments = map(ctypes.c_ulong, (1, 0, 0, 0))
     if ctypes.CDLL(None).prctl(PR_SET_IO_FLUSHER, *arguments) == 0:
         os.execvp(command[0], command)
+
+    # Only now, because a failover starts this script once for each volume.
+    from watchdog import Watchdog  # noqa: PLC0415
 
     print("the node lacks CAP_SYS_RESOURCE, so a watchdog takes the place of PR_SET_IO_FLUSHER", flush=True)
     sys.exit(Watchdog(command).run())

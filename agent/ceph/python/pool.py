@@ -8,7 +8,7 @@ import os
 import socket
 
 import rados
-from connection import POOL, cluster, command, ioctx
+from connection import POOL, TIMEOUT_SECONDS, cluster, command, ioctx
 
 RECORD_BYTES_MAX = 1 << 18
 PROBE_SECONDS = 0.4
@@ -55,7 +55,28 @@ def _name_per_group(groups: int) -> list[str]:
     return list(names.values())
 
 
+class Barriers:
+    lock = threading.Lock()
+    started = 0
+    passed = 0
+
+
 def barrier() -> None:
+    """Waits for a round that starts after this call. The volumes of a lost machine share a few rounds."""
+    wanted = Barriers.started + 1
+    if not Barriers.lock.acquire(timeout=2 * TIMEOUT_SECONDS):
+        raise TimeoutError("Ceph's placement groups do not respond")
+
+    try:
+        if Barriers.passed < wanted:
+            Barriers.started += 1
+            _barrier_round()
+            Barriers.passed = Barriers.started
+    finally:
+        Barriers.lock.release()
+
+
+def _barrier_round() -> None:
     """Waits until every placement group has the newest OSD map: none serves a client whose map is newer than its own."""
     groups = command({"prefix": "osd pool get", "pool": POOL, "var": "pg_num"})["pg_num"]
     names = _name_per_group(groups)

@@ -2,17 +2,15 @@
 
 Below a cgroup v1 memory limit, an allocation waits for pages under writeback. If those belong to a volume, a thread of
 its client or of an OSD waits for itself. This process must not allocate then, so its memory is locked, and a second
-thread opens all files in advance.
+thread opens all files in advance. A failover starts one for each volume, so it avoids modules that are slow to import.
 """
 
 import contextlib
 import ctypes
 import os
 import signal
-import subprocess
 import threading
 import time
-from pathlib import Path
 
 MCL_CURRENT = 1
 POLL_SECONDS = 0.5
@@ -20,12 +18,12 @@ SCAN_SECONDS = 2
 # Stopping a daemon loses nothing, and may release the client, so it comes first.
 DAEMON_STUCK_SECONDS = 2
 CLIENT_STUCK_SECONDS = 10
-CONNECTIONS = Path("/dev/shm/connections")
+CONNECTIONS = "/dev/shm/connections"
 
 
 class Watchdog:
     def __init__(self, command: list[str]) -> None:
-        self.child = subprocess.Popen(command)
+        self.pid = os.posix_spawnp(command[0], command, os.environ, setsigdef=[signal.SIGPIPE, signal.SIGXFSZ])
         # Descriptors of each thread's kernel stack, and of the file that aborts a client's FUSE connection.
         self.stacks: dict[str, int] = {}
         self.abort: int | None = None
@@ -41,22 +39,31 @@ class Watchdog:
                 self.open_abort()
 
     def open_stacks(self) -> None:
-        threads = set(os.listdir(f"/proc/{self.child.pid}/task"))
+        threads = set(os.listdir(f"/proc/{self.pid}/task"))
         for thread in self.stacks.keys() - threads:
             os.close(self.stacks.pop(thread))
 
         for thread in threads - self.stacks.keys():
-            stack = os.open(f"/proc/{self.child.pid}/task/{thread}/stack", os.O_RDONLY)
+            stack = os.open(f"/proc/{self.pid}/task/{thread}/stack", os.O_RDONLY)
             # The first read allocates the kernel's buffer.
             waits_in_reclaim(stack)
             self.stacks[thread] = stack
 
     def open_abort(self) -> None:
-        for fields in map(str.split, Path("/proc/self/mountinfo").read_text().splitlines()):
+        with open("/proc/self/mountinfo") as file:
+            mounts = file.readlines()
+
+        for fields in map(str.split, mounts):
             if fields[4] == self.export:
-                CONNECTIONS.mkdir()
-                subprocess.run(["mount", "-t", "fusectl", "none", CONNECTIONS], check=True)
-                self.abort = os.open(CONNECTIONS / fields[2].split(":")[1] / "abort", os.O_WRONLY)
+                os.mkdir(CONNECTIONS)
+                if (
+                    ctypes.CDLL(None, use_errno=True).mount(
+                        b"none", CONNECTIONS.encode(), b"fusectl", ctypes.c_ulong(0), None
+                    )
+                    != 0
+                ):
+                    raise OSError(ctypes.get_errno(), "cannot mount fusectl")
+                self.abort = os.open(f"{CONNECTIONS}/{fields[2].split(':')[1]}/abort", os.O_WRONLY)
                 return
 
     def is_stuck(self) -> bool:
@@ -66,18 +73,18 @@ class Watchdog:
         if self.abort is not None:
             # The volume's writes fail, as in a power cut, and the agent restarts its pods.
             os.write(self.abort, b"1")
-            self.child.kill()
+            os.kill(self.pid, signal.SIGKILL)
         else:
             # Ceph then marks the daemon down, and completes the writes without it.
-            self.child.send_signal(signal.SIGSTOP)
+            os.kill(self.pid, signal.SIGSTOP)
             while self.is_stuck():
                 time.sleep(POLL_SECONDS)
-            self.child.send_signal(signal.SIGCONT)
+            os.kill(self.pid, signal.SIGCONT)
         print("interrupted the process, which was waiting for memory that only its own I/O could free", flush=True)
 
     def run(self) -> int:
         """Returns the exit code of the process."""
-        signal.signal(signal.SIGTERM, lambda *_: self.child.terminate())
+        signal.signal(signal.SIGTERM, lambda *_: os.kill(self.pid, signal.SIGTERM))
         threading.stack_size(256 << 10)
         threading.Thread(target=self.open_files, daemon=True).start()
         if ctypes.CDLL(None).mlockall(MCL_CURRENT) != 0:
@@ -85,12 +92,15 @@ class Watchdog:
 
         limit = CLIENT_STUCK_SECONDS if self.export else DAEMON_STUCK_SECONDS
         stuck_seconds = 0.0
-        while (code := self.child.poll()) is None:
+        while (waited := os.waitpid(self.pid, os.WNOHANG))[0] == 0:
             time.sleep(POLL_SECONDS)
             stuck_seconds = stuck_seconds + POLL_SECONDS if self.is_stuck() else 0
             if stuck_seconds >= limit:
                 self.release()
                 stuck_seconds = 0
+
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        code = os.waitstatus_to_exitcode(waited[1])
         return code if code >= 0 else 128 - code
 
 

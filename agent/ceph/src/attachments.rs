@@ -2,31 +2,32 @@
 //!
 //! An attachment is recorded before its client starts and until that has exited, so a new agent can take it over.
 
-use crate::decide::attach::{self, Contents, Fault, Preparation, Users, Verdict};
-use crate::images::Image;
+use crate::decide::attach::{self, Fault, Users, Verdict};
+use crate::decide::check::NEEDED;
+use crate::file_system::{Disk, is_repairable};
 use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use skiff_json::json;
 use skiff_runtime::durable;
 use skiff_storage::spec::new_id;
 use skiff_storage::writer::{self, Client};
 use skiff_types::local_volumes::is_directory_name;
+use skiff_types::replicated::CLASS;
+use skiff_types::volume_moves::MovedVolume;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::OwnedMutexGuard;
-
-/// Older kernels cannot recover a file system with `orphan_file`, and a new image reads as zeros.
-const MKFS: &str = "mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -O ^orphan_file -E nodiscard,assume_storage_prezeroed=1";
-const OFFLINE_RESIZE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Attachment {
     pub id: String,
     pub image: String,
+    /// Its PersistentVolume, if the first user was a pod.
+    volume: Option<MovedVolume>,
     source: String,
     pub client: Option<Client>,
     is_complete: bool,
@@ -39,6 +40,16 @@ pub(crate) struct Attachment {
 impl Attachment {
     fn root(&self) -> String {
         format!("{PLUGIN}/volumes/{}", self.image)
+    }
+
+    fn described(&self) -> MovedVolume {
+        self.volume.clone().unwrap_or_else(|| MovedVolume {
+            name: self.image.clone(),
+            directory: self.image.clone(),
+            access_modes: vec!["ReadWriteOnce".into()],
+            class: CLASS.into(),
+            ..MovedVolume::default()
+        })
     }
 
     fn data(&self) -> String {
@@ -64,6 +75,7 @@ impl Attachment {
 /// A pod's use of a volume.
 pub(crate) struct Publication {
     pub image: String,
+    pub volume: Option<MovedVolume>,
     pub revision: u64,
     pub target: String,
     pub options: Vec<String>,
@@ -75,7 +87,7 @@ impl NodeStorage {
     /// unless a store revision after `revision` authorized that.
     pub async fn mount(&self, image: &str, revision: u64) -> Result<PathBuf> {
         let _turn = self.lock_volume(image).await?;
-        let mut attachment = self.ensure_attached(image, revision, &[]).await?;
+        let mut attachment = self.ensure_attached(image, None, revision, &[]).await?;
 
         attachment.is_held = true;
         self.save(&attachment)?;
@@ -95,7 +107,8 @@ impl NodeStorage {
 
     pub(crate) async fn publish(&self, wanted: Publication) -> Result<()> {
         let _turn = self.lock_volume(&wanted.image).await?;
-        let mut attachment = self.ensure_attached(&wanted.image, wanted.revision, &wanted.options).await?;
+        let mut attachment =
+            self.ensure_attached(&wanted.image, wanted.volume.as_ref(), wanted.revision, &wanted.options).await?;
         attachment.targets.insert(wanted.target.clone());
         self.save(&attachment)?;
 
@@ -154,15 +167,35 @@ impl NodeStorage {
     }
 
     /// Returns a working attachment.
-    async fn ensure_attached(&self, image: &str, revision: u64, options: &[String]) -> Result<Attachment> {
-        if let Some(attachment) = self.attachment(image)? {
-            let Some(fault) = self.fault(&attachment).await? else { return Ok(attachment) };
-            self.discard(&attachment, fault).await?;
-        }
+    async fn ensure_attached(
+        &self,
+        image: &str,
+        volume: Option<&MovedVolume>,
+        revision: u64,
+        options: &[String],
+    ) -> Result<Attachment> {
+        // The first mount may show that the file system needs a check.
+        for _ in 0..2 {
+            if let Some(attachment) = self.attachment(image)? {
+                let Some(fault) = self.fault(&attachment).await? else { return Ok(attachment) };
+                self.discard(&attachment, fault).await?;
+            }
 
+            let new = Attachment { id: new_id(), image: image.into(), volume: volume.cloned(), ..Default::default() };
+            let attachment = self.attach(new, revision, options).await?;
+            if attachment.is_complete {
+                return Ok(attachment);
+            }
+        }
+        bail!("the volume's file system has errors, and is checked at the next attempt")
+    }
+
+    async fn attach(&self, mut attachment: Attachment, revision: u64, options: &[String]) -> Result<Attachment> {
         let started = Instant::now();
-        let Image { bytes, was_formatted, .. } = self.image(image).await?;
-        let mut attachment = Attachment { id: new_id(), image: image.into(), ..Attachment::default() };
+        let image = &attachment.image.clone();
+        let found = self.image(image).await?;
+        let volume = MovedVolume { size: format!("{}Mi", found.bytes >> 20), ..attachment.described() };
+        self.ensure_not_damaged(&volume, &found)?;
         self.save(&attachment)?;
 
         let (fenced, mapped) =
@@ -176,53 +209,12 @@ impl NodeStorage {
         fenced.admit(&self.bridge, &client).await?;
         let admitted = started.elapsed();
 
-        let contents = self.contents(&attachment, was_formatted).await?;
-        let preparation = attach::prepare(contents, bytes)?;
-        if preparation == Preparation::Format {
-            self.bridge.run(&MKFS.split(' ').chain([attachment.source.as_str()]).collect::<Vec<_>>()).await?;
-        }
-        if !was_formatted {
-            self.bridge.perform("images.mark_formatted", json!([attachment.image])).await?;
-        }
-
-        self.mount_root(&attachment, options, preparation).await?;
-        attachment.is_complete = true;
+        let mount_point = &attachment.root();
+        let disk =
+            Disk { volume: &volume, image: &found, client: &client, source: &attachment.source, mount_point, options };
+        attachment.is_complete = self.mount_file_system(&disk).await?;
         tracing::info!(image, client = client.address, ?admitted, mounted = ?started.elapsed(), "attached a volume");
         Ok(attachment)
-    }
-
-    async fn contents(&self, attachment: &Attachment, was_formatted: bool) -> Result<Contents> {
-        let found: Option<u64> = self.bridge.call("devices.file_system_bytes", json!([attachment.source])).await?;
-        if let Some(bytes) = found {
-            return Ok(Contents::FileSystem { bytes });
-        }
-        if !was_formatted {
-            return Ok(Contents::NeverFormatted);
-        }
-
-        let is_blank: bool = self.bridge.call("images.is_blank", json!([attachment.image])).await?;
-        Ok(if is_blank { Contents::Blank } else { Contents::Unrecognized })
-    }
-
-    async fn mount_root(&self, attachment: &Attachment, options: &[String], preparation: Preparation) -> Result<()> {
-        let Attachment { source, .. } = attachment;
-        let root = attachment.root();
-        let options = [&["errors=remount-ro".to_owned()], options].concat().join(",");
-        self.bridge.perform("devices.mount", json!([source, root, options])).await?;
-
-        let Preparation::MountAndGrow(growth) = preparation else { return Ok(()) };
-        let Err(error) = self.bridge.perform("devices.grow_mounted", json!([source, root, growth.to_bytes])).await
-        else {
-            return Ok(());
-        };
-        if !growth.is_worth_unmounting() {
-            tracing::debug!("leaving the end of the volume unused: {error:#}");
-            return Ok(());
-        }
-
-        tracing::info!(image = attachment.image, "growing the file system while it is unmounted: {error:#}");
-        self.bridge.call_within(OFFLINE_RESIZE_TIMEOUT, "devices.grow_unmounted", json!([root])).await?;
-        self.bridge.perform("devices.mount", json!([source, root, options])).await
     }
 
     /// Why an attachment can never work again. An error means that Ceph cannot tell now.
@@ -234,8 +226,17 @@ impl NodeStorage {
             return Ok(Some(Fault::ClientExited));
         }
 
-        let is_writer = writer::is_writer(&self.bridge, &attachment.image, client).await?;
-        Ok((!is_writer).then_some(Fault::TakenOver))
+        if !writer::is_writer(&self.bridge, &attachment.image, client).await? {
+            return Ok(Some(Fault::TakenOver));
+        }
+
+        let is_checked = is_repairable(&attachment.image);
+        if !is_checked || !self.bridge.call::<bool>("devices.has_turned_read_only", json!([attachment.root()])).await? {
+            return Ok(None);
+        }
+        let is_kept = attachment.users() == Users::Pods && self.has_exhausted_checks(&attachment.image);
+        self.report_read_only(&attachment.described(), !is_kept);
+        Ok((!is_kept).then_some(Fault::ReadOnly))
     }
 
     async fn detach_if_unused(&self, attachment: &Attachment) -> Result<()> {
@@ -258,9 +259,14 @@ impl NodeStorage {
 
     async fn discard(&self, attachment: &Attachment, fault: Fault) -> Result<()> {
         tracing::warn!(image = attachment.image, "detaching a volume: {fault}");
+        if fault == Fault::ReadOnly {
+            // The kernel may have been unable to record its error.
+            self.mark(&attachment.image, Some(NEEDED)).await?;
+        }
+
         for uid in attachment.pods() {
             // Nothing listens until the agent has adopted its pods, so a later attempt must do this.
-            self.broken_pods.send(uid.into()).context("the agent is starting")?;
+            self.broken_pods.send((uid.into(), fault)).context("the agent is starting")?;
         }
         self.tear_down(attachment).await
     }

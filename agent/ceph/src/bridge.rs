@@ -2,19 +2,23 @@
 
 use crate::paths::Paths;
 use anyhow::{Context as _, Result, bail};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use skiff_json::{Value, json};
 use skiff_storage::observed::CephState;
 use skiff_storage::records::Records;
-use skiff_storage::writer::Blocklist;
+use skiff_storage::writer::{Blocklist, Client};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 /// The bridge has shorter timeouts for each step. These cover a bridge that hangs.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOW_TIMEOUT: Duration = Duration::from_secs(110);
+/// The volumes of a lost machine are fenced within this time.
+const FENCED_TOGETHER: Duration = Duration::from_secs(5);
 
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -26,11 +30,12 @@ enum Response {
 #[derive(Clone)]
 pub struct Bridge {
     socket: PathBuf,
+    fenced: Arc<Mutex<Vec<(Client, Instant)>>>,
 }
 
 impl Bridge {
     pub fn new(paths: &Paths) -> Bridge {
-        Bridge { socket: paths.run.join("bridge.sock") }
+        Bridge { socket: paths.run.join("bridge.sock"), fenced: Arc::default() }
     }
 
     pub async fn is_running(&self) -> bool {
@@ -46,6 +51,12 @@ impl Bridge {
     /// Calls a function that has no result and may be slow.
     pub async fn perform(&self, op: &str, arguments: Value) -> Result<()> {
         self.call_within(SLOW_TIMEOUT, op, arguments).await.map(drop)
+    }
+
+    /// Calls a function that has a result and may be slow.
+    pub async fn query<T: DeserializeOwned>(&self, op: &str, arguments: Value) -> Result<T> {
+        let result = self.call_within(SLOW_TIMEOUT, op, arguments).await?;
+        skiff_json::from_value(result).with_context(|| format!("decoding the result of {op}"))
     }
 
     /// Runs a program of Ceph's image.
@@ -68,7 +79,7 @@ impl Bridge {
             skiff_json::from_slice::<Response>(&response).context("the pod ceph-client exited during a call")
         };
 
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         let Ok(response) = tokio::time::timeout(timeout, exchange).await else {
             bail!("{op}: Ceph did not respond within {} s", timeout.as_secs());
         };
@@ -94,5 +105,14 @@ impl Records for Bridge {
 impl Blocklist for Bridge {
     async fn blocklist(&self, address: &str, seconds: u64) -> Result<()> {
         self.call("pool.blocklist", json!([address, seconds])).await
+    }
+
+    fn fenced_with(&self, client: &Client) -> Vec<String> {
+        let mut fenced = self.fenced.lock();
+        fenced.retain(|(other, since)| other != client && since.elapsed() < FENCED_TOGETHER);
+        fenced.push((client.clone(), Instant::now()));
+
+        let neighbours = fenced.iter().filter(|(other, _)| other.machine == client.machine);
+        neighbours.map(|(other, _)| other.address.clone()).collect()
     }
 }

@@ -12,6 +12,7 @@ use skiff_csi::csi::{self, Capabilities, Nothing};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_storage::spec::Phase;
 use skiff_types::replicated::{ATTACHMENT_REVISION, DRIVER};
+use skiff_types::volume_moves::MovedVolume;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -95,6 +96,12 @@ fn requested_bytes(range: Option<csi::CapacityRange>) -> u64 {
     rounded(range.unwrap_or_default().required_bytes.unsigned_abs())
 }
 
+/// The PersistentVolume of a request. CSI has no field for it, so Skiff sends it in a map, under the driver's name.
+fn described(text: Option<&String>) -> Result<Option<MovedVolume>, Status> {
+    let volume = text.map(|text| skiff_json::from_str(text)).transpose();
+    volume.map_err(|error| Status::invalid_argument(format!("decoding the volume's description: {error}")))
+}
+
 fn check(capability: &csi::VolumeCapability) -> Result<(), Status> {
     let problem = match &capability.mount {
         _ if MULTI_NODE_MODES.contains(&capability.access_mode.unwrap_or_default().number) => {
@@ -155,7 +162,11 @@ impl Controller for Driver {
     }
 
     async fn delete_volume(&self, request: Request<csi::DeleteVolumeRequest>) -> Reply<Nothing> {
-        done(self.0.delete(&request.get_ref().volume_id).await)
+        let csi::DeleteVolumeRequest { volume_id, secrets } = request.into_inner();
+        done(match described(secrets.get(DRIVER))? {
+            Some(volume) => self.0.delete_claimed(&volume_id, volume).await,
+            None => self.0.delete(&volume_id).await,
+        })
     }
 
     async fn controller_expand_volume(
@@ -221,13 +232,14 @@ impl Node for Driver {
         let revision = request.publish_context.get(ATTACHMENT_REVISION).and_then(|text| text.parse().ok());
         let wanted = Publication {
             image: request.volume_id,
+            volume: described(request.publish_context.get(DRIVER))?,
             revision: revision.ok_or_else(|| Status::invalid_argument("the volume has no VolumeAttachment"))?,
             target: request.target_path,
             options: capability.mount.unwrap_or_default().mount_flags,
             read_only: request.readonly,
         };
 
-        // The caller's timeout must not interrupt the resizing of a file system.
+        // The caller's timeout must not interrupt the check or the resizing of a file system.
         let storage = self.0.clone();
         let published = tokio::spawn(async move { storage.publish(wanted).await }).await;
         done(published.map_err(anyhow::Error::from).flatten())

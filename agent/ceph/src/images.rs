@@ -2,24 +2,15 @@
 //! reserves its full size.
 
 use crate::decide::garbage::temporary_prefix;
-use crate::decide::space::{self, Pool, Reservation, rounded};
+use crate::decide::space::{self, Image, Pool, Reservation, rounded};
+use crate::decide::trash::reservations;
 use crate::node::NodeStorage;
-use anyhow::{Context as _, Result};
-use serde::Deserialize;
+use anyhow::{Context as _, Result, ensure};
 use skiff_json::json;
-use skiff_storage::observed::DELETED;
+use skiff_storage::observed::{DELETED, reserved_bytes};
 use skiff_storage::spec::new_id;
 use skiff_storage::writer;
 use std::collections::BTreeMap;
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Image {
-    pub bytes: u64,
-    pub was_formatted: bool,
-    /// Their sizes by name. A name is unique in the pool.
-    pub snapshots: BTreeMap<String, u64>,
-}
 
 pub(crate) enum Content {
     Empty,
@@ -39,13 +30,17 @@ impl NodeStorage {
 
     /// Deletes a volume. Its space is freed once no snapshot or clone depends on it.
     pub async fn delete(&self, image: &str) -> Result<()> {
-        // A lost client would keep the image busy.
-        writer::fence(&self.bridge, image, u64::MAX).await?;
-        self.bridge.perform("images.rename", json!([image, format!("{DELETED}{}", new_id())])).await?;
-        self.bridge.perform("pool.remove", json!([writer::record_name(image)])).await?;
-
+        self.retire(image, &format!("{DELETED}{}", new_id())).await?;
         self.has_garbage.notify_one();
         Ok(())
+    }
+
+    /// Takes an image out of use, if it exists.
+    pub(crate) async fn retire(&self, image: &str, new_name: &str) -> Result<()> {
+        // A lost client would keep the image busy.
+        writer::fence(&self.bridge, image, u64::MAX).await?;
+        self.bridge.perform("images.rename", json!([image, new_name])).await?;
+        self.bridge.perform("pool.remove", json!([writer::record_name(image)])).await
     }
 
     pub(crate) async fn create_with(&self, image: &str, bytes: u64, content: Content) -> Result<()> {
@@ -143,12 +138,20 @@ impl NodeStorage {
         Ok(images.find(|(_, image)| image.snapshots.contains_key(snapshot)).map(|(name, _)| name))
     }
 
-    async fn reserve(&self, reservation: Reservation) -> Result<()> {
-        let ceph = self.observe().await?;
-        let reserved_bytes =
-            ceph.reserved_bytes().context("replicated storage is unavailable; see `skiff storage status`")?;
-        let pool = Pool { capacity_bytes: ceph.capacity_bytes(&*self.spec()?), reserved_bytes };
+    /// The trash reserves nothing.
+    pub(crate) async fn pool(&self, images: &BTreeMap<String, Image>) -> Result<Pool> {
+        let ceph = self.bridge.observe().await?;
+        ensure!(ceph.images.is_some(), "replicated storage is unavailable; see `skiff storage status`");
 
-        Ok(space::admit(reservation, &pool)?)
+        let capacity_bytes = ceph.capacity_bytes(&*self.spec()?);
+        Ok(Pool { capacity_bytes, reserved_bytes: reserved_bytes(&reservations(images)) })
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<()> {
+        let images = self.images().await?;
+        let pool = self.pool(&images).await?;
+
+        let needed = space::admit(reservation, &pool)?;
+        self.evict(&images, pool.capacity_bytes.saturating_sub(needed)).await
     }
 }

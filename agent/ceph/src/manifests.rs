@@ -161,7 +161,7 @@ pub fn volume(paths: &Paths, spec: &Spec, id: &str, image: &str) -> Manifest {
 
     let pod = Manifest::launched(paths, "ceph-volume", id, &spec.client_image, &command)
         .with_env("EXPORT", &format!("{dir}/disk"));
-    let mut pod = pod.with_mount("export", &dir, &dir).with_requests("50m", "32Mi");
+    let mut pod = pod.with_mount("export", &dir, &dir).with_requests("20m", "32Mi");
     pod.0["spec"]["restartPolicy"] = json!("Never");
     pod.0["spec"]["terminationGracePeriodSeconds"] = json!(1);
     pod

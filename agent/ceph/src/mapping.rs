@@ -75,7 +75,8 @@ impl NodeStorage {
                 "the pod kube-system/ceph-volume-{id}-{} did not start",
                 self.node
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // Many clients start at once after a failover, and need the CPU.
+            tokio::time::sleep(POLL_INTERVAL.max(started.elapsed() / 20)).await;
         }
         Ok(file)
     }

@@ -1,6 +1,8 @@
 //! The state of replicated storage on a node, and the requests that servers make of it.
 
 use crate::bridge::Bridge;
+use crate::decide::attach::Fault;
+use crate::decide::check::Repairs;
 use crate::decide::daemons::{Offer, compare};
 use crate::host;
 use crate::paths::{self, Paths};
@@ -28,8 +30,8 @@ pub struct NodeStorage {
     pub paths: Paths,
     /// Notified when a manifest in [`Paths::manifest_dirs`] has changed.
     pub manifests_changed: Notify,
-    /// The UIDs of pods whose volume has stopped working. A new sandbox attaches it again.
-    pub broken_pods: broadcast::Sender<String>,
+    /// The UIDs of pods whose volume has stopped working, and why. A new sandbox attaches it again.
+    pub broken_pods: broadcast::Sender<(String, Fault)>,
     pub(crate) node: String,
     pub(crate) address: IpAddr,
     pub(crate) kubelet: KubeletDir,
@@ -46,12 +48,21 @@ pub struct NodeStorage {
     /// The temporary images and snapshots that are in use.
     pub(crate) temporary: Mutex<BTreeSet<String>>,
     pub(crate) has_garbage: Notify,
+    pub(crate) has_trash: Notify,
+    pub(crate) trash_retention: Duration,
+    pub(crate) repairs: Mutex<Repairs>,
 }
 
 pub(crate) type Outcome = Result<bool, String>;
 
 impl NodeStorage {
-    pub fn open(agent_dir: &Path, node: &str, address: IpAddr, kubelet: KubeletDir) -> Result<Arc<NodeStorage>> {
+    pub fn open(
+        agent_dir: &Path,
+        node: &str,
+        address: IpAddr,
+        kubelet: KubeletDir,
+        trash_retention: Duration,
+    ) -> Result<Arc<NodeStorage>> {
         let paths = Paths::of(agent_dir)?;
         let spec = paths::read_json::<Spec>(&paths.spec()).unwrap_or_else(|error| {
             tracing::error!("replicated storage waits for its settings from a server: {error:#}");
@@ -78,6 +89,9 @@ impl NodeStorage {
             reserving: tokio::sync::Mutex::default(),
             temporary: Mutex::default(),
             has_garbage: Notify::new(),
+            has_trash: Notify::new(),
+            trash_retention,
+            repairs: Mutex::default(),
         }))
     }
 
@@ -137,7 +151,11 @@ impl NodeStorage {
             address: Some(self.address),
             started,
             is_settled: applied == spec && outcome == Ok(true),
-            problem: outcome.err(),
+            problem: outcome
+                .err()
+                .into_iter()
+                .chain(self.volume_problems())
+                .reduce(|all, next| all + ". Also, " + &next),
         })
     }
 
@@ -165,7 +183,7 @@ impl NodeStorage {
     }
 
     pub async fn observe(&self) -> Result<CephState> {
-        self.bridge.observe().await
+        self.without_trash(self.bridge.observe().await?).await
     }
 
     /// Runs monitor commands in order.

@@ -28,6 +28,7 @@ impl NodeStorage {
         tasks.spawn("ceph-attachments", check_attachments);
         tasks.spawn("ceph-lease-observer", observe_leases);
         tasks.spawn("ceph-garbage", collect_garbage);
+        tasks.spawn("ceph-trash", crate::trash::run);
     }
 }
 

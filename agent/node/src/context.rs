@@ -59,7 +59,8 @@ impl Agent {
         pod_range::switch_to(dir, &welcome.pod_cidr)?;
 
         let mounts = volumes::open(&options.node, &options.data_dir, &link)?;
-        let storage = NodeStorage::open(dir, &options.node, node_ips[0], mounts.dir.clone())?;
+        let retention = options.settings.volume_trash_retention;
+        let storage = NodeStorage::open(dir, &options.node, node_ips[0], mounts.dir.clone(), retention)?;
 
         let agent = Agent {
             network: start_network(&options, dir, &node_ips, &welcome).await?,

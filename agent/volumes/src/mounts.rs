@@ -14,7 +14,8 @@ use crate::slow::log_if_slow;
 use crate::spec::{MountSpec, Ownership, Source};
 use crate::stats::{self, VolumeStats};
 use crate::{announce, expansion, nfs};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_csi::calls::{call_driver, connect, sanitize, undo};
 use skiff_csi::convert::{CsiVolume, size_bytes, string_map};
 use skiff_csi::csi::{
@@ -23,6 +24,7 @@ use skiff_csi::csi::{
 use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_json::{Map, Value, json};
 use skiff_types::read::Decode as _;
+use skiff_types::volume_moves::MovedVolume;
 use skiff_types::{meta, replicated};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -183,6 +185,11 @@ impl VolumeManager {
             if driver.name == replicated::DRIVER {
                 let revision = meta::resource_version(&attachment);
                 request.publish_context.insert(replicated::ATTACHMENT_REVISION.into(), revision.into());
+
+                let metadata = ObjectMeta { name: Some(volume.name.into()), ..ObjectMeta::default() };
+                let stored = PersistentVolume { metadata, spec: Some(volume.spec.clone()), status: None };
+                let described = json!(MovedVolume::of_replicated(&stored));
+                request.publish_context.insert(replicated::DRIVER.into(), described.to_string());
             }
             record.attachment = Some((meta::uid(&attachment).into(), volume.unique_name()));
         }

@@ -119,9 +119,9 @@ impl Controller {
                 }
                 response.volume = self.create(request, is_taken).await?;
             }
-            Request::Delete(request) => {
-                call_driver("DeleteVolume", self.client.delete_volume(csi::DeleteVolumeRequest { secrets, ..request }))
-                    .await?;
+            Request::Delete(mut request) => {
+                request.secrets.extend(secrets);
+                call_driver("DeleteVolume", self.client.delete_volume(request)).await?;
             }
             Request::Attach(_) | Request::Detach(_) if !self.service.has(PUBLISH_UNPUBLISH_VOLUME) => {}
             Request::Attach(mut request) => {

@@ -7,6 +7,8 @@ use crate::parameters::secret_from_annotations;
 use crate::provision::{DELETION_SECRET, PROVISIONED_BY, PV_FINALIZER, is_source};
 use crate::world::{CsiState, Near, Volume};
 use skiff_csi::csi::DeleteVolumeRequest;
+use skiff_json::json;
+use skiff_types::volume_moves::MovedVolume;
 use skiff_view::claims::claim_of;
 
 pub fn job(state: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
@@ -30,7 +32,11 @@ pub fn job(state: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
     let work = if has_finalizer(&identity, &attacher_finalizer) {
         Work::Write(remove_finalizer(&identity, &attacher_finalizer))
     } else if should_delete_data && (!identity.deleting || has_finalizer(&identity, PV_FINALIZER)) {
-        let request = Request::Delete(DeleteVolumeRequest { volume_id: volume.handle(), ..Default::default() });
+        // The trash of replicated storage lists a volume under its claim. CSI has no other field for that.
+        let described = MovedVolume::of_replicated(volume.object);
+        let secrets =
+            described.iter().map(|described| (volume.driver().into(), json!(described).to_string())).collect();
+        let request = Request::Delete(DeleteVolumeRequest { volume_id: volume.handle(), secrets });
         let call = state.call(
             volume.driver(),
             Near::Volume(volume.object),

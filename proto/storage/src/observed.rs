@@ -7,6 +7,8 @@ use std::net::IpAddr;
 
 /// The prefix of the image of a deleted volume.
 pub const DELETED: &str = "skiff-deleted-";
+/// The prefix of an image in the trash. Earlier releases take it for a user's volume, and keep it.
+pub const TRASH: &str = "skiff-trash-";
 /// The prefix of the images and snapshots that a node uses for a backup or a clone.
 pub const TEMPORARY: &str = "skiff-temporary-";
 
@@ -135,11 +137,8 @@ impl CephState {
         self.quorum.contains(daemon) || self.osds.get(daemon).is_some_and(|osd| osd.is_up)
     }
 
-    /// A backup's clone, and the snapshot of the same size below it, are short-lived and use the pool's headroom.
     pub fn reserved_bytes(&self) -> Option<u64> {
-        let images = self.images.as_ref()?;
-        let temporary: u64 = images.iter().filter(|(name, _)| name.starts_with(TEMPORARY)).map(|(_, size)| size).sum();
-        Some(images.values().sum::<u64>().saturating_sub(2 * temporary))
+        self.images.as_ref().map(reserved_bytes)
     }
 
     /// The total size of volumes that fits. Ceph does not spread data evenly, so the fullest OSD counts.
@@ -181,6 +180,12 @@ impl CephState {
         let other_monitors = self.quorum.iter().filter(|name| !is_own(name)).count();
         (other_monitors * 2 <= self.monitors.len()).then_some(Loss::Quorum)
     }
+}
+
+/// A backup's clone, and the snapshot of the same size below it, are short-lived and use the pool's headroom.
+pub fn reserved_bytes(images: &BTreeMap<String, u64>) -> u64 {
+    let temporary: u64 = images.iter().filter(|(name, _)| name.starts_with(TEMPORARY)).map(|(_, size)| size).sum();
+    images.values().sum::<u64>().saturating_sub(2 * temporary)
 }
 
 fn usable_bytes(size_bytes: u64) -> u64 {

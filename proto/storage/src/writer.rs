@@ -17,6 +17,11 @@ const LINGER_SECONDS: u64 = 3600;
 pub trait Blocklist: Records {
     /// Returns once all of the pool rejects the client. A later call replaces the duration.
     fn blocklist(&self, address: &str, seconds: u64) -> impl Future<Output = Result<()>> + Send;
+
+    /// Notes that a client is blocklisted, and returns the addresses of its machine's clients that were just noted.
+    fn fenced_with(&self, _client: &Client) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// One mapping of one volume.
@@ -103,8 +108,12 @@ pub async fn fence(ceph: &impl Blocklist, image: &str, revision: u64) -> Result<
             blocked.context("fencing the volume's previous writer")?;
         }
 
-        // The volumes of a lost machine are fenced together, so these writes conflict.
-        while fenced.value.insert(previous.address.clone()) && !fenced.try_store(ceph).await? {
+        // The volumes of a lost machine are fenced together, so these writes conflict, and each speaks for the others.
+        while fenced.value.insert(previous.address.clone()) {
+            fenced.value.extend(ceph.fenced_with(previous));
+            if fenced.try_store(ceph).await? {
+                break;
+            }
             fenced = load_fenced(ceph, &previous.machine).await?;
         }
     }

@@ -1,6 +1,6 @@
 """Measures replicated storage on three machines: set-up, failover, memory, and speed beside local-path. Run it as root:
 
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark storage speed failover
+SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark storage speed failover crowd
 
 It needs PostgreSQL, 12 GB of disk and an idle host. CPU time is that of the three machines' processes and the client,
 without kernel threads.
@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from benchmarks.volumes import sampling
-from harness.bench import Bench, wait_until, web_pod, workload
+from harness.bench import Bench, is_ready, wait_until, web_pod, workload
 from harness.commit_log import CommitLog
 from harness.postgres import INSTALLATION
 from harness.storage import CLASS, Database, StorageCluster, claim
@@ -158,11 +158,41 @@ def measure_failover(cluster: StorageCluster, cuts: int) -> None:
         report(name, f"p50 {statistics.median(times):.1f} s, {min(times):.1f} to {max(times):.1f} s in {cuts} cuts")
 
 
+def measure_crowd(cluster: StorageCluster, volumes: int) -> None:
+    """Cuts a machine with many volumes. Each pod syncs a file to its volume before it writes its page."""
+    victim = cluster.machines[-1]
+    others = [machine.name for machine in cluster.machines[:-1]]
+    pod = web_pod(volumes=[])
+    container = pod["containers"][0]
+    container["command"][2] = "date >>/scratch/starts && sync /scratch/starts || exit; " + container["command"][2]
+    del container["readinessProbe"]
+    settings = {"podManagementPolicy": "Parallel", "volumeClaimTemplates": [claim("scratch", "16Mi")]}
+
+    cluster.kubectl("cordon", *others)
+    cluster.apply(workload("StatefulSet", "crowd", pod, replicas=volumes, **settings))
+    wait_until("all pods run", lambda: sum(map(is_ready, cluster.pods("crowd").values())) == volumes, 600, pause=1)
+    cluster.kubectl("uncordon", *others)
+    time.sleep(3)
+
+    def have_synced() -> bool:
+        pids = [pid for (_, name), pid in cluster.web_servers().items() if name.startswith("crowd-")]
+        return sum(Path(f"/proc/{pid}/root/tmp/index.html").exists() for pid in pids) == volumes
+
+    cpu_before = sum(cluster[name].cpu_seconds() for name in others)
+    cut = time.monotonic()
+    victim.power_off()
+    wait_until("all pods have moved", have_synced, timeout=600, pause=0.25)
+    seconds = time.monotonic() - cut
+    cpu = sum(cluster[name].cpu_seconds() for name in others) - cpu_before
+    report(f"Power cut to a sync on all of {volumes} volumes", f"{seconds:.1f} s, {cpu:.1f} s CPU")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="+", choices=["speed", "failover"])
+    parser.add_argument("parts", nargs="+", choices=["speed", "failover", "crowd"])
     parser.add_argument("--cuts", type=int, default=9, help="the number of power cuts")
     parser.add_argument("--seconds", type=int, default=20, help="the length of a pgbench run")
+    parser.add_argument("--volumes", type=int, default=30, help="the number of volumes of the part crowd")
     options = parser.parse_args()
 
     bench = Bench(Path(tempfile.mkdtemp(prefix="machines-")))
@@ -181,9 +211,11 @@ def main() -> None:
         if "speed" in options.parts:
             measure_idle(cluster, "with replicated storage")
             measure_speed(cluster, CLASS, volume, options.seconds)
+        cluster.kubectl("delete", "--ignore-not-found", "statefulset,pvc", CLASS)
         if "failover" in options.parts:
-            cluster.kubectl("delete", "--ignore-not-found", "statefulset,pvc", CLASS)
             measure_failover(cluster, options.cuts)
+        if "crowd" in options.parts:
+            measure_crowd(cluster, options.volumes)
     finally:
         bench.close()
 

@@ -54,7 +54,8 @@ def volume(cluster):
 
 
 def images(cluster):
-    return cluster.ceph("rbd", "ls", "volumes").split()
+    """Those outside the trash."""
+    return [name for name in cluster.ceph("rbd", "ls", "volumes").split() if not name.startswith("skiff-trash-")]
 
 
 def wait_for_class(cluster, expected):

@@ -10,6 +10,7 @@ const UNUSED_BYTES_MAX: u64 = 16 << 20;
 pub enum Contents {
     FileSystem {
         bytes: u64,
+        has_errors: bool,
     },
     /// No file system, and the image lacks the mark that it has had one.
     NeverFormatted,
@@ -42,7 +43,7 @@ pub fn prepare(contents: Contents, image_bytes: u64) -> Result<Preparation, Dama
     match contents {
         Contents::NeverFormatted | Contents::Blank => Ok(Preparation::Format),
         Contents::Unrecognized => Err(Damaged),
-        Contents::FileSystem { bytes } if bytes < image_bytes => {
+        Contents::FileSystem { bytes, .. } if bytes < image_bytes => {
             Ok(Preparation::MountAndGrow(Growth { from_bytes: bytes, to_bytes: image_bytes }))
         }
         Contents::FileSystem { .. } => Ok(Preparation::Mount),
@@ -65,6 +66,8 @@ pub enum Fault {
     ClientExited,
     #[error("another client has taken it over")]
     TakenOver,
+    #[error("its file system has turned read-only")]
+    ReadOnly,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -122,9 +125,9 @@ mod tests {
             (Contents::NeverFormatted, Ok(Preparation::Format)),
             (Contents::Blank, Ok(Preparation::Format)),
             (Contents::Unrecognized, Err(Damaged)),
-            (Contents::FileSystem { bytes: 100 }, Ok(Preparation::Mount)),
-            (Contents::FileSystem { bytes: 120 }, Ok(Preparation::Mount)),
-            (Contents::FileSystem { bytes: 60 }, Ok(Preparation::MountAndGrow(growth))),
+            (Contents::FileSystem { bytes: 100, has_errors: false }, Ok(Preparation::Mount)),
+            (Contents::FileSystem { bytes: 120, has_errors: false }, Ok(Preparation::Mount)),
+            (Contents::FileSystem { bytes: 60, has_errors: false }, Ok(Preparation::MountAndGrow(growth))),
         ] {
             assert_eq!(prepare(contents, 100), expected, "{contents:?}");
         }
@@ -145,6 +148,7 @@ mod tests {
             (Users::Agent, None, Verdict::Keep),
             (Users::None, None, Verdict::Detach),
             (Users::Pods, Some(Fault::TakenOver), Verdict::Discard(Fault::TakenOver)),
+            (Users::Pods, Some(Fault::ReadOnly), Verdict::Discard(Fault::ReadOnly)),
             (Users::Agent, Some(Fault::ClientExited), Verdict::Keep),
             (Users::None, Some(Fault::Unfinished), Verdict::Discard(Fault::Unfinished)),
         ] {

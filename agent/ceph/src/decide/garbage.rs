@@ -72,6 +72,7 @@ mod tests {
 
         for (name, nodes, expected, why) in [
             ("pvc-1".to_owned(), "here", Status::Live, "a user's volume"),
+            (format!("{}1", skiff_storage::observed::TRASH), "", Status::Live, "the trash has its own sweep"),
             (format!("{DELETED}1"), "", Status::Deleted, "a deleted volume"),
             (temporary("here", "used"), "other", Status::Live, "this node uses it, whatever the list says"),
             (temporary("here", "released"), "", Status::Abandoned, "this node has released it"),

@@ -28,6 +28,12 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
             "/storage/command",
             post(async |storage: Storage, Json(commands)| respond(storage.command(commands).await)),
         )
+        .route("/volumes/replicated-trash", post(async |storage: Storage| respond(storage.trash().await)))
+        .route(
+            "/volumes/replicated-undelete",
+            post(async |storage: Storage, id: Json<String>| respond(storage.undelete(&id).await)),
+        )
+        .route("/storage/avoid", post(async |storage: Storage, Json(address)| Json(storage.avoid_monitor(address))))
         .route("/storage/mark-down", post(mark_down))
         .route(
             "/storage/revoke",

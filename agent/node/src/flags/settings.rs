@@ -46,7 +46,7 @@ pub struct NodeSettings {
     /// Use the RuntimeDefault seccomp profile for containers that specify none [default: Unconfined]
     #[arg(long)]
     seccomp_default: bool,
-    /// How long this node keeps the data of a deleted or moved local-path volume, if it has the space
+    /// How long this node keeps the data of a deleted or moved volume, if it has the space
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     pub volume_trash_retention: Duration,
 }

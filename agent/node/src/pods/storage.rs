@@ -3,6 +3,7 @@
 use crate::context::Agent;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use skiff_ceph::Fault;
 use skiff_ceph::leases::{self, Owned};
 use skiff_daemon::tasks::TaskResult;
 use skiff_pods::{PodDirectory, PodEvent, Report};
@@ -34,11 +35,16 @@ pub async fn restart_broken_pods(agent: &'static Agent, pods: PodDirectory) -> T
     let mut broken = agent.storage.broken_pods.subscribe();
 
     loop {
-        let uid = broken.recv().await?;
+        let (uid, fault) = broken.recv().await?;
         let Some(((namespace, name), pod)) = pods.all().into_iter().find(|(_, pod)| pod.uid == uid) else { continue };
         let Some(Ok(pid)) = pod.sandbox.as_ref().map(skiff_runtime::Pod::helper_pid) else { continue };
 
-        let message = "Killed the pod: its replicated volume is no longer attached. It restarts unless it was moved";
+        let message = match fault {
+            Fault::ReadOnly => {
+                "Killed the pod: the file system of its replicated volume has turned read-only. It restarts after a check"
+            }
+            _ => "Killed the pod: its replicated volume is no longer attached. It restarts unless it was moved",
+        };
         let killed = kill(Pid::from_raw(pid), Signal::SIGKILL);
         tracing::warn!(pod = %format_args!("{namespace}/{name}"), ?killed, "{message}");
 

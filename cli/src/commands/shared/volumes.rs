@@ -7,6 +7,7 @@ use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_server::volumes::PATH;
 use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
+use skiff_types::volume_classes::{Class, PROVISIONED_BY, image_spec};
 use skiff_types::volume_moves::{MovedVolume, Survey, TrashEntry};
 use skiff_view::{Key, View};
 
@@ -25,19 +26,35 @@ pub async fn survey(api: &Api, node: &str, directories: &[&str]) -> anyhow::Resu
     call(api, &format!("survey/{node}"), json!(directories)).await
 }
 
-/// Lists the trash of every node that responds, oldest first, and warns about the other nodes.
-pub async fn trash(api: &Api, view: &View) -> Vec<(String, TrashEntry)> {
+/// An entry of the trash, and its node. That of the replicated storage has none.
+pub type Trashed = (Option<String>, TrashEntry);
+
+/// Lists the trash of the nodes and of the replicated storage, oldest first, and warns about any that cannot be read.
+pub async fn trash(api: &Api, view: &View) -> Vec<Trashed> {
     let surveys = view.nodes.iter().map(async |(key, _)| (&key.name, survey(api, &key.name, &[]).await));
     let mut entries = Vec::new();
 
     for (node, survey) in join_all(surveys).await {
         match survey {
-            Ok(survey) => entries.extend(survey.trash.into_iter().map(|entry| (node.clone(), entry))),
+            Ok(survey) => entries.extend(survey.trash.into_iter().map(|entry| (Some(node.clone()), entry))),
             Err(error) => eprintln!("warning: cannot read the trash of node {node}: {error:#}"),
         }
     }
+    match replicated_trash(api).await {
+        Ok(trash) => entries.extend(trash.into_iter().map(|entry| (None, entry))),
+        Err(error) => eprintln!("warning: cannot read the trash of the replicated storage: {error:#}"),
+    }
+
     entries.sort_by_key(|(_, entry)| entry.deleted_unix_ms);
     entries
+}
+
+async fn replicated_trash(api: &Api) -> anyhow::Result<Vec<TrashEntry>> {
+    match api.get(&format!("/apis/storage.k8s.io/v1/csidrivers/{}", Class::Replicated.driver())).await {
+        Ok(_) => call(api, "replicated-trash", Value::Null).await,
+        Err(error) if super::is_missing(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Parses `NAME` or `NAMESPACE/NAME`.
@@ -69,4 +86,12 @@ pub fn awaited_volume(view: &View, node: &str, volume: &MovedVolume) -> Value {
     let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, USED: "true"});
     let metadata = json!({"name": volume.name, "finalizers": [FINALIZER], "annotations": annotations});
     json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec})
+}
+
+/// Turns an [`awaited_volume`] into one for a replicated image.
+pub fn make_replicated(volume: &mut Value, image: &str) {
+    volume["spec"]["csi"] = image_spec(image)["csi"].take();
+    volume["spec"]["nodeAffinity"] = Value::Null;
+    volume["metadata"]["finalizers"] = json!([Class::Replicated.finalizer()]);
+    volume["metadata"]["annotations"] = json!({PROVISIONED_BY: Class::Replicated.driver()});
 }

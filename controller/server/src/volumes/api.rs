@@ -1,5 +1,5 @@
-//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE`, `undelete/NODE`, `restore/NODE`,
-//! `replicated/NODE`, `folder/NODE` and `upload/NODE/COPY`.
+//! Serves `POST` below [`PATH`]: `move`, `cancel`, `replicated-trash` and `replicated-undelete`, and a node's
+//! `survey/NODE`, `undelete/NODE`, `restore/NODE`, `replicated/NODE`, `folder/NODE` and `upload/NODE/COPY`.
 
 use super::{mover, node, stored};
 use crate::ServerState;
@@ -56,12 +56,18 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resu
         ["", action @ ("survey" | "undelete" | "restore" | "replicated" | "folder"), node] => {
             node::call(server, node, &format!("/volumes/{action}"), &body).await
         }
+        ["", action @ ("replicated-trash" | "replicated-undelete")] => call_storage(server, action, &body).await,
         ["", "move"] => start(server, body).await,
         ["", "cancel"] => cancel(server, body.as_str().unwrap_or_default()).await,
         _ => return Err(Status::no_such_resource()),
     };
     let response = response.map_err(conflict)?;
     Ok(Json(response).into_response())
+}
+
+async fn call_storage(server: &ServerState, action: &str, body: &Value) -> anyhow::Result<Value> {
+    let machine = node::storage_machine(server, &server.view.read(), "")?;
+    node::call(server, &machine, &format!("/volumes/{action}"), body).await
 }
 
 /// Streams a volume from a backup to its node.

@@ -1,6 +1,6 @@
-//! `skiff volume ls`: the claims with their node, use and last backup, or the nodes' trash.
+//! `skiff volume ls`: the claims with their node, use and last backup, or the trash.
 
-use crate::commands::shared::volumes;
+use crate::commands::shared::volumes::{self, Trashed};
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, JsonArgs};
 use crate::table::{Column, Table};
@@ -20,6 +20,8 @@ use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Stands in the column of nodes.
+const REPLICATED: &str = "(replicated)";
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 /// One long path must not widen every row.
 const WIDTH_MAX: usize = 200;
@@ -27,7 +29,7 @@ const WIDTH_MAX: usize = 200;
 /// List the claims and Compose folders of all namespaces, or of one, with their node, use and last backup
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// List the deleted and moved volumes that nodes still keep
+    /// List the deleted and moved volumes that are still kept
     #[arg(long)]
     trash: bool,
     #[command(flatten)]
@@ -60,7 +62,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if options.trash {
         let mut entries = volumes::trash(&api, &view).await;
         entries.retain(|(_, entry)| is_shown(&entry.volume.namespace));
-        let as_json = |(node, entry): &(String, TrashEntry)| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deletion_time(entry), "reason": entry.reason});
+        let as_json = |(node, entry): &Trashed| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deletion_time(entry), "reason": entry.reason});
         return options.output.print(&Vec::from_iter(entries.iter().map(as_json)), || trash_table(&entries));
     }
 
@@ -171,7 +173,7 @@ fn cells(row: &Row<'_>) -> [String; 6] {
     let no_backup = if row.node.is_some() || row.replicated { "never" } else { "-" };
     [
         row.claim.clone(),
-        row.node.unwrap_or(if row.replicated { "(replicated)" } else { "-" }).into(),
+        row.node.unwrap_or(if row.replicated { REPLICATED } else { "-" }).into(),
         row.size.unwrap_or("-").into(),
         row.used_bytes.map_or("-".into(), binary_bytes),
         row.last_backup.map_or(no_backup.into(), |time| format!("{time:.0}")),
@@ -183,9 +185,10 @@ fn deletion_time(entry: &TrashEntry) -> String {
     format!("{:.0}", Timestamp::from_millisecond(entry.deleted_unix_ms).unwrap_or_default())
 }
 
-pub fn trash_table(entries: &[(String, TrashEntry)]) -> String {
-    let cells = |(node, entry): &(String, TrashEntry)| {
-        [entry.id.clone(), entry.volume.to_string(), node.clone(), deletion_time(entry), entry.reason.clone()]
+pub fn trash_table(entries: &[Trashed]) -> String {
+    let cells = |(node, entry): &Trashed| {
+        let node = node.as_deref().unwrap_or(REPLICATED).into();
+        [entry.id.clone(), entry.volume.to_string(), node, deletion_time(entry), entry.reason.clone()]
     };
     table(["ID", "CLAIM", "NODE", "DELETED", "REASON"], entries.iter().map(cells))
 }

@@ -1,4 +1,4 @@
-//! `skiff volume undelete`: creates a claim and a volume for data in a node's trash.
+//! `skiff volume undelete`: creates a claim and a volume for data in the trash.
 //!
 //! The objects come first, and pods wait for the data. So a command that was interrupted can be repeated.
 
@@ -12,7 +12,7 @@ use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use skiff_view::Key;
 use skiff_view::claims::{claim_of, volume_name};
 
-/// Bring a deleted claim back from its node's trash
+/// Bring a deleted claim back from the trash
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// The deleted claim: NAME or NAMESPACE/NAME
@@ -20,7 +20,7 @@ pub struct Options {
     /// Give the new claim another name: NAME or NAMESPACE/NAME
     #[arg(long, value_name = "CLAIM")]
     name: Option<String>,
-    /// The copy from `skiff volume ls --trash`, if there are several, or if a move has left it
+    /// The copy from `skiff volume ls --trash`, if there are several, or if a move or a repair has left it
     #[arg(long)]
     id: Option<String>,
     #[command(flatten)]
@@ -34,7 +34,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let view = WhatIf::load(&api).await?.view;
 
     let mut entries = volumes::trash(&api, &view).await;
-    entries.retain(|(_, entry)| Key::new(&entry.volume.namespace, &entry.volume.claim) == deleted);
+    entries.retain(|(node, TrashEntry { volume, .. })| match node {
+        // The copy from a repair during a restore or a move is listed under its image.
+        None if volume.claim.is_empty() => volume.name == deleted.name,
+        _ => Key::new(&volume.namespace, &volume.claim) == deleted,
+    });
     entries.retain(|(_, entry)| options.id.as_ref().map_or(entry.reason == TrashEntry::DELETED, |id| *id == entry.id));
     let (node, entry) = match &entries[..] {
         [single] => single,
@@ -69,11 +73,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             claim: key.name.clone(),
             ..entry.volume.clone()
         };
-        api.post("/api/v1/persistentvolumes", &volumes::awaited_volume(&view, node, &volume))
-            .await
-            .context("creating the volume")?;
+        let mut object = volumes::awaited_volume(&view, node.as_deref().unwrap_or_default(), &volume);
+        if node.is_none() {
+            volumes::make_replicated(&mut object, &volume.directory);
+        }
+        api.post("/api/v1/persistentvolumes", &object).await.context("creating the volume")?;
     }
 
+    let Some(node) = node else {
+        let restored = volumes::call::<()>(&api, "replicated-undelete", json!(entry.id)).await;
+        restored.with_context(|| format!("the claim {key} waits for its data until you repeat this command"))?;
+        return print_text(&format!("restored {key} in replicated storage\n"));
+    };
     volumes::call::<()>(&api, &format!("undelete/{node}"), json!(entry.id)).await?;
     print_text(&format!("restored {key} on node {node}\n"))
 }

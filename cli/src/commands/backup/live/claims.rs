@@ -5,12 +5,12 @@ use super::decide::{ClaimAction, volume_name};
 use super::fill::INCOMPLETE;
 use super::plan::Claim;
 use super::saved::MERGE_PATCH;
-use crate::commands::shared::volumes::awaited_volume;
+use crate::commands::shared::volumes::{awaited_volume, make_replicated};
 use anyhow::Context as _;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_types::meta;
-use skiff_types::volume_classes::{Class, FORMER_CLASS, PROVISIONED_BY, image_spec};
+use skiff_types::volume_classes::FORMER_CLASS;
 use skiff_types::volume_moves::RESTORING;
 use skiff_view::{Key, View};
 
@@ -39,6 +39,8 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
                 volume["spec"]["claimRef"]["uid"] = json!(meta::uid(&bound));
                 if restore.is_replicated() {
                     make_replicated(&mut volume, &restore.volume.directory);
+                    // The volume is held until its image has been created and filled.
+                    volume["metadata"]["annotations"][RESTORING] = json!(INCOMPLETE);
                 } else if class != restore.volume.class {
                     volume["metadata"]["annotations"][FORMER_CLASS] = json!(class);
                 }
@@ -50,14 +52,6 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
         }
     }
     Ok(())
-}
-
-/// The volume is held until its image has been created and filled.
-fn make_replicated(volume: &mut Value, image: &str) {
-    volume["spec"]["csi"] = image_spec(image)["csi"].take();
-    volume["spec"]["nodeAffinity"] = Value::Null;
-    volume["metadata"]["finalizers"] = json!([Class::Replicated.finalizer()]);
-    volume["metadata"]["annotations"] = json!({PROVISIONED_BY: Class::Replicated.driver(), RESTORING: INCOMPLETE});
 }
 
 /// Creates the claim, or names the volume in one that has none. Returns the claim.

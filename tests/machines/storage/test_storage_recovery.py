@@ -1,0 +1,208 @@
+"""The trash of replicated volumes, and the repair of their file systems."""
+
+import fcntl
+import json
+import os
+import struct
+
+import pytest
+
+from harness.bench import wait_until
+from harness.storage import StorageCluster, claim
+from storage.test_storage import Writer, events
+from volumes.test_volumes import listed, rejected
+
+pytestmark = pytest.mark.long
+
+EXT4_IOC_SHUTDOWN = 0x8004587D
+WITHOUT_LOG_FLUSH = 2
+OPEN_IMAGE = """import rados, rbd, struct, sys
+ceph = rados.Rados(conffile="")
+ceph.connect()
+pool = ceph.open_ioctx("volumes")
+with rbd.Image(pool, sys.argv[1]) as image:
+    bitmap, _, inodes = (4096 * block for block in struct.unpack("<III", image.read(4096, 12)))
+    """
+WRONG_BITMAP = 'image.write(b"U", bitmap + 1900)'
+# The inode of the journal is the eighth. The kernel cannot mount without it.
+WRONG_JOURNAL = "image.write(bytes(256), inodes + 7 * 256)"
+WRONG_ROOT = "image.write(bytes(256), inodes + 256)"
+HALF_RENAMED = 'pool.write_full("rbd_id." + sys.argv[2], pool.read("rbd_id." + sys.argv[1]))'
+
+
+@pytest.fixture(scope="module")
+def running(module_bench):
+    return StorageCluster(module_bench, servers=1, agents=2)
+
+
+@pytest.fixture
+def cluster(running):
+    yield running
+    running.kubectl("delete", "statefulsets,pvc,events", "--all")
+    wait_until("the volumes are deleted", lambda: not running.get("/api/v1/persistentvolumes")["items"])
+    wait_until("their space is free", lambda: running.status()["reservedBytes"] == 0)
+
+
+def writer_with_file(cluster, name, **options):
+    writer = Writer(cluster, name, **options)
+    writer.sh(f"echo {name} >/scratch/kept; sync /scratch/kept")
+    return writer
+
+
+def wait_for_file(writer):
+    """Returns the text of its file, once the volume takes writes."""
+    return wait_until("the volume works", lambda: writer.sh("cd /scratch; date >new; sync new; cat kept"), 150)
+
+
+def damage(cluster, writer, statement):
+    """Returns the image."""
+    image = cluster.get(f"/api/v1/namespaces/default/persistentvolumeclaims/{writer.name}")["spec"]["volumeName"]
+    cluster.kubectl("scale", f"statefulset/{writer.name}", "--replicas=0")
+    wait_until("it is detached", lambda: not cluster.kubectl("get", "pods,volumeattachments", "-o", "name").stdout)
+    cluster.ceph("python3", "-c", OPEN_IMAGE + statement, image)
+    cluster.kubectl("scale", f"statefulset/{writer.name}", "--replicas=1")
+    return image
+
+
+def wait_for_problem(cluster, text):
+    def is_listed():
+        status = cluster.skiff("status", "-o", "json", check=False).stdout
+        if text not in status:
+            raise OSError(status)
+        return True
+
+    wait_until(f"the status has {text!r}", is_listed, pause=1)
+
+
+def trashed(cluster, name):
+    return wait_until(f"{name} is in the trash", lambda: listed(cluster, name, "--trash"))
+
+
+def test_a_deleted_claim_comes_back_with_its_data(cluster):
+    writer_with_file(cluster, "first").delete()
+    (entry,) = trashed(cluster, "first")
+    assert (entry["reason"], entry["node"]) == ("deleted", None)
+    assert "(replicated)" in cluster.skiff("volume", "ls", "--trash").stdout
+    assert json.loads(cluster.skiff("volume", "ls", "--trash", "-n", "other", "-o", "json").stdout) == []
+    assert "no such copy" in rejected(cluster, "volume", "undelete", "other/first")
+    assert "not found" in rejected(cluster, "volume", "undelete", "first", "--name=gone/first")
+
+    images = f"skiff-trash-{entry['id']}", f"undeleted-{entry['id']}"
+    cluster.ceph("python3", "-c", OPEN_IMAGE + HALF_RENAMED, *images)
+    assert cluster.skiff("volume", "undelete", "first").stdout == "restored default/first in replicated storage\n"
+    assert not listed(cluster, "first", "--trash")
+    restored = Writer(cluster, "first")
+    assert wait_for_file(restored) == "first"
+
+    restored.delete()
+    assert trashed(cluster, "first")[0]["id"] != entry["id"]
+
+
+def test_the_trash_yields_its_space_to_new_volumes(cluster):
+    size = f"{(cluster.status()['capacityBytes'] >> 20) - 100}Mi"
+    writer_with_file(cluster, "old", size=size).delete()
+    trashed(cluster, "old")
+    writer_with_file(cluster, "new", size=size).delete()
+    trashed(cluster, "new")
+    assert not listed(cluster, "old", "--trash")
+
+    cluster.skiff("volume", "undelete", "new")
+    assert wait_for_file(Writer(cluster, "new", size=size)) == "new"
+    cluster.apply(claim("large", size))
+    wait_until("the pool is full", lambda: "it needs" in events(cluster, "ProvisioningFailed", "large"))
+
+
+def test_a_clone_outlives_its_parent_in_the_trash(cluster):
+    parent = writer_with_file(cluster, "parent")
+    clone = Writer(cluster, "clone", dataSource={"kind": "PersistentVolumeClaim", "name": "parent"})
+    parent.delete()
+    trashed(cluster, "parent")
+    assert cluster.status()["reservedBytes"] == 3 * (64 << 20)
+
+    cluster.skiff("volume", "undelete", "parent", "--name=again")
+    assert wait_for_file(Writer(cluster, "again")) == wait_for_file(clone) == "parent"
+
+
+def test_a_volume_that_turns_read_only_is_repaired_after_a_copy(cluster):
+    writer = writer_with_file(cluster, "bitmap")
+    damage(cluster, writer, WRONG_BITMAP)
+
+    wait_until("the pod restarts", lambda: "read-only" in writer.events("VolumeLost"))
+    wait_for_problem(cluster, "the file system of default/bitmap")
+    assert wait_for_file(writer) == "bitmap"
+
+    (copy,) = trashed(cluster, "bitmap")
+    assert copy["reason"] == "before repair"
+    cluster.skiff("volume", "undelete", "bitmap", "--id", copy["id"], "--name=former")
+    assert wait_for_file(Writer(cluster, "former")) == "bitmap"
+
+
+def test_a_file_system_that_keeps_failing_causes_no_restart_loop(cluster):
+    writer = writer_with_file(cluster, "failing")
+
+    for restarts_left in 3, 2, 1, 0:
+        before = writer.processes()
+        (pid,) = before.values()
+        root = os.open(f"/proc/{pid}/root/scratch", os.O_DIRECTORY)
+        device = os.fstat(root).st_dev
+        assert os.path.realpath(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").split("/")[-1][:3] in (
+            "loo",
+            "rbd",
+        )
+        fcntl.ioctl(root, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_LOG_FLUSH))
+        os.close(root)
+
+        if restarts_left:
+            wait_until("the pod restarts", lambda before=before: writer.processes() not in ({}, before), 150)
+            assert wait_for_file(writer) == "failing"
+
+    wait_for_problem(cluster, "repairs have not helped")
+    assert writer.processes() == before
+    assert len(trashed(cluster, "failing")) == 3
+
+
+def test_damage_beyond_a_safe_repair_waits_for_permission(cluster):
+    writer = writer_with_file(cluster, "journal")
+    damage(cluster, writer, WRONG_JOURNAL)
+    assert wait_for_file(writer) == "journal"
+    writer.delete()
+
+    writer = writer_with_file(cluster, "root")
+    image = damage(cluster, writer, WRONG_ROOT)
+    message = wait_until(
+        "the pod has the reason", lambda: "is damaged" in (text := writer.events("FailedMount")) and text
+    )
+    wait_for_problem(cluster, "default/root is damaged")
+    cluster.kubectl("delete", "pod", "root-0")
+    cluster.kubectl("delete", "events", "--all")
+    wait_until("the next pod fails too", lambda: "is damaged" in writer.events("FailedMount"))
+    assert len(trashed(cluster, "root")) == 1
+
+    command = message.split("`")[1].split()
+    assert f"volumes/{image}" in command
+    cluster.kubectl(*command[1:])
+    wait_until("the volume works", lambda: writer.sh("date >/scratch/new; sync /scratch/new; echo done"), 150)
+    assert len(trashed(cluster, "root")) == 2
+
+
+def test_the_trash_expires_and_does_not_hold_up_disable(running):
+    """The last test of the file's cluster."""
+    writer_with_file(running, "expiring").delete()
+    trashed(running, "expiring")
+
+    def restart(*flags):
+        for machine, arguments in original.items():
+            machine.stop()
+            machine.start(*arguments, *flags)
+        running.wait_for_nodes()
+        running.wait_for_health()
+
+    original = {machine: machine.arguments for machine in running.machines}
+    restart("--volume-trash-retention=1s")
+    wait_until("no image is left", lambda: not running.ceph("rbd", "ls", "volumes"), 120)
+
+    restart()
+    writer_with_file(running, "last").delete()
+    trashed(running, "last")
+    wait_until("its volume is deleted", lambda: not running.get("/api/v1/persistentvolumes")["items"])
+    running.skiff("storage", "disable", "--yes")
