@@ -18,8 +18,10 @@ use skiff_types::replicated::CLASS;
 use skiff_types::volume_moves::MovedVolume;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
+
+const BUSY_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -150,7 +152,9 @@ impl NodeStorage {
 
     /// Removes an attachment that has stopped working or has no user.
     pub(crate) async fn check_attachment(&self, image: &str) -> Result<()> {
-        let _turn = self.lock_volume(image).await?;
+        // The repair of one volume can take hours, and must not hold up the checks of the others.
+        let Ok(turn) = tokio::time::timeout(BUSY_AFTER, self.lock_volume(image)).await else { return Ok(()) };
+        let _turn = turn?;
         let Some(attachment) = self.attachment(image)? else { return Ok(()) };
 
         let fault = self.fault(&attachment).await?;
