@@ -6,12 +6,16 @@ import functools
 import itertools
 import os
 import socket
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import rados
 from connection import POOL, TIMEOUT_SECONDS, cluster, command, ioctx
 
 RECORD_BYTES_MAX = 1 << 18
 PROBE_SECONDS = 0.4
+EXPIRING_PER_CALL = 200
 
 
 def read(name: str) -> tuple[int, str] | None:
@@ -95,6 +99,37 @@ def _barrier_round() -> None:
 def blocklist(address: str, seconds: int) -> None:
     command({"prefix": "osd blocklist", "blocklistop": "add", "addr": address, "expire": float(seconds)})
     barrier()
+
+
+def expire(machine: str, address: str, seconds: int) -> None:
+    """Schedules the removal of a blocklist entry. Ceph ignores a new duration for an entry that exists."""
+    with ioctx() as pool, rados.WriteOpCtx() as operation:
+        pool.set_omap(operation, (f"{int(time.time()) + seconds:012} {address}",), (b"",))
+        pool.operate_write_op(operation, f"skiff.expiring.{machine}")
+
+
+def remove_expired(machine: str) -> None:
+    """Removes the entries that are due. Each machine has its own schedule, which follows its own clock."""
+    name = f"skiff.expiring.{machine}"
+    with ioctx() as pool, rados.ReadOpCtx() as reading:
+        entries, _ = pool.get_omap_vals(reading, "", "", EXPIRING_PER_CALL)
+        try:
+            pool.operate_read_op(reading, name)
+        except rados.ObjectNotFound:
+            return
+        due = tuple(key for key, _ in entries if int(key.split()[0]) <= time.time())
+
+    if not due:
+        return
+
+    # Requests that arrive together share one new OSD map.
+    requests = [{"prefix": "osd blocklist", "blocklistop": "rm", "addr": key.split()[1]} for key in due]
+    with ThreadPoolExecutor(max_workers=32) as threads:
+        list(threads.map(command, requests))
+
+    with ioctx() as pool, rados.WriteOpCtx() as operation:
+        pool.remove_omap_keys(operation, due)
+        pool.operate_write_op(operation, name)
 
 
 def _responds(address: str) -> bool:

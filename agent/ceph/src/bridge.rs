@@ -107,6 +107,10 @@ impl Blocklist for Bridge {
         self.call("pool.blocklist", json!([address, seconds])).await
     }
 
+    async fn expire(&self, machine: &str, address: &str, seconds: u64) -> Result<()> {
+        self.call("pool.expire", json!([machine, address, seconds])).await
+    }
+
     fn fenced_with(&self, client: &Client) -> Vec<String> {
         let mut fenced = self.fenced.lock();
         fenced.retain(|(other, since)| other != client && since.elapsed() < FENCED_TOGETHER);

@@ -109,6 +109,8 @@ async fn collect_once(storage: &NodeStorage) -> Result<()> {
     })
     .await?;
 
+    bridge.perform("pool.remove_expired", json!([storage.machine_id()?])).await?;
+
     // The first barrier looks up its objects, which should not delay a failover.
     bridge.perform("pool.barrier", json!([])).await?;
 

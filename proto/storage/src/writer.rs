@@ -15,8 +15,11 @@ const YEARS_SECONDS: u64 = 20 * 365 * 24 * 3600;
 const LINGER_SECONDS: u64 = 3600;
 
 pub trait Blocklist: Records {
-    /// Returns once all of the pool rejects the client. A later call replaces the duration.
+    /// Returns once all of the pool rejects the client.
     fn blocklist(&self, address: &str, seconds: u64) -> impl Future<Output = Result<()>> + Send;
+
+    /// Ends the entry of one of a machine's clients, after at least this time.
+    fn expire(&self, machine: &str, address: &str, seconds: u64) -> impl Future<Output = Result<()>> + Send;
 
     /// Notes that a client is blocklisted, and returns the addresses of its machine's clients that were just noted.
     fn fenced_with(&self, _client: &Client) -> Vec<String> {
@@ -156,7 +159,7 @@ pub async fn expire_entries(ceph: &impl Blocklist, machine: &str, is_running: im
     }
 
     for address in exited {
-        ceph.blocklist(&address, LINGER_SECONDS).await?;
+        ceph.expire(machine, &address, LINGER_SECONDS).await?;
     }
     fenced.store(ceph).await
 }

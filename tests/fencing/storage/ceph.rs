@@ -94,4 +94,8 @@ impl Blocklist for Ceph {
         let duration = Duration::from_secs(seconds);
         self.call(move |state| state.blocklist.insert(address, Instant::now() + duration)).await.map(drop)
     }
+
+    async fn expire(&self, _machine: &str, address: &str, seconds: u64) -> Result<()> {
+        self.blocklist(address, seconds).await
+    }
 }
