@@ -12,13 +12,14 @@ import socketserver
 
 import connection
 import devices
+import exclusion
 import health
 import images
 import pool
 
 SOCKET = "/run/storage/bridge.sock"
 IMAGE_RECORD = "/run/storage/client-image.json"
-MODULES = {module.__name__: module for module in (connection, devices, health, images, pool)}
+MODULES = {module.__name__: module for module in (connection, devices, exclusion, health, images, pool)}
 
 
 class Handler(socketserver.StreamRequestHandler):

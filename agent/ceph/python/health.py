@@ -23,6 +23,10 @@ def _repair(states: set[str], scrubber: dict[str, Any]) -> str:
     return "Failed" if "failed_repair" in states else "Idle"
 
 
+# The election strategy under which the monitor with the best connections leads.
+CONNECTIVITY = 3
+
+
 def _group(name: str) -> dict[str, Any]:
     try:
         with cluster() as handle:
@@ -112,6 +116,7 @@ def _observe_once() -> dict[str, Any]:
         "groups": groups,
         "images": sizes,
         "checks": {code: check["summary"]["message"] for code, check in checks.items()},
+        "electsByRank": quorum["monmap"]["election_strategy"] != CONNECTIVITY,
         "managers": _managers(),
         "newRelease": _new_release(osd_map["require_osd_release"]),
     }

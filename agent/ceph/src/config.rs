@@ -4,10 +4,11 @@ use skiff_storage::spec::{POOL, Spec};
 use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::net::{IpAddr, SocketAddr};
 
-pub const SCRIPTS: [(&str, &str); 8] = [
+pub const SCRIPTS: [(&str, &str); 9] = [
     ("bridge.py", include_str!("../python/bridge.py")),
     ("connection.py", include_str!("../python/connection.py")),
     ("devices.py", include_str!("../python/devices.py")),
+    ("exclusion.py", include_str!("../python/exclusion.py")),
     ("health.py", include_str!("../python/health.py")),
     ("images.py", include_str!("../python/images.py")),
     ("launch.py", include_str!("../python/launch.py")),

@@ -103,7 +103,8 @@ async fn write_notes(
         let Some(epoch) = *epoch.borrow() else { continue };
         let Some(owned) = owned() else { continue };
 
-        let pods = noted_pods(owned.pods, &storage.attachments()?);
+        // The leader is waiting for these leases to expire.
+        let pods = if storage.is_excluded() { Vec::new() } else { noted_pods(owned.pods, &storage.attachments()?) };
         let note = Note { node: storage.node.clone(), epoch, until_ms: owned.until_ms, pods };
         tasks::report(paths::write_json(&storage.paths.run.join(FILE), &note));
     }

@@ -42,7 +42,7 @@ impl NodeStorage {
         }
 
         // The kernel takes 30 s to give up on a lost monitor, so it starts with the local one if that runs.
-        let is_local = |id: &str| self.paths.is_running(id).unwrap_or(false);
+        let is_local = |id: &str| !self.is_monitor_out() && self.paths.is_running(id).unwrap_or(false);
         let local = spec.monitors.iter().find(|monitor| is_local(&monitor.daemon.id));
         let monitors = local.map_or(&spec.monitors[..], std::slice::from_ref);
         let monitors: Vec<_> =

@@ -4,13 +4,14 @@ use crate::bridge::Bridge;
 use crate::decide::attach::Fault;
 use crate::decide::check::Repairs;
 use crate::decide::daemons::{Offer, compare};
+use crate::faults::FaultState;
 use crate::host;
 use crate::paths::{self, Paths};
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use skiff_json::{Value, json};
 use skiff_runtime::{boottime_ms, durable};
-use skiff_storage::lease::Observer;
+use skiff_storage::lease::{self, Observer};
 use skiff_storage::observed::{CephState, NodeReport, Survey};
 use skiff_storage::request::SyncRequest;
 use skiff_storage::spec::{Phase, Spec};
@@ -41,6 +42,7 @@ pub struct NodeStorage {
     pub(crate) outcome: Mutex<Option<(Arc<Spec>, Outcome)>>,
     pub(crate) observed_nodes: Mutex<Vec<String>>,
     pub(crate) observer: Observer,
+    pub(crate) faults: FaultState,
     /// By image.
     pub(crate) volume_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Held from a check of the pool's free space until that space is taken.
@@ -85,6 +87,7 @@ impl NodeStorage {
             outcome: Mutex::default(),
             observed_nodes: Mutex::default(),
             observer: Observer::default(),
+            faults: FaultState::default(),
             volume_locks: Mutex::default(),
             reserving: tokio::sync::Mutex::default(),
             temporary: Mutex::default(),
@@ -197,6 +200,16 @@ impl NodeStorage {
     /// Marks an OSD down unless it responds to this node. Returns whether it was marked.
     pub async fn mark_down_if_silent(&self, uuid: &str) -> Result<bool> {
         self.bridge.call("pool.mark_down_if_silent", json!([uuid])).await
+    }
+
+    /// Marks another machine's OSD down, and keeps it from booting. Fails if a further one is down.
+    pub async fn take_out(&self, uuid: &str) -> Result<()> {
+        self.bridge.call("exclusion.take_out", json!([uuid])).await
+    }
+
+    /// See [`lease::withdraw`].
+    pub async fn withdraw(&self, node: &str) -> Result<()> {
+        lease::withdraw(&self.bridge, node).await
     }
 
     /// See [`Observer::revoke`].

@@ -58,7 +58,13 @@ impl Paths {
 
     /// Whether an OSD or a monitor holds the lock on its data.
     pub(crate) fn is_running(&self, id: &str) -> Result<bool> {
-        Ok(is_locked(&self.daemon(id).join("fsid"))? || is_locked(&self.daemon(id).join("store.db/LOCK"))?)
+        Ok(self.daemon_pid(id)?.is_some())
+    }
+
+    /// The process that holds the lock on the data of an OSD or a monitor.
+    pub(crate) fn daemon_pid(&self, id: &str) -> Result<Option<i32>> {
+        let dir = self.daemon(id);
+        Ok(lock_holder(&dir.join("fsid"))?.or(lock_holder(&dir.join("store.db/LOCK"))?))
     }
 }
 
@@ -105,14 +111,18 @@ pub fn remove_all(dir: &Path) -> Result<()> {
 
 /// Whether a running process holds a POSIX lock on a file, as Ceph's and QEMU's daemons do.
 pub fn is_locked(path: &Path) -> Result<bool> {
+    Ok(lock_holder(path)?.is_some())
+}
+
+fn lock_holder(path: &Path) -> Result<Option<i32>> {
     use nix::libc::{F_UNLCK, F_WRLCK, flock};
 
     let file = match std::fs::File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
 
     let mut lock = flock { l_type: F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
     nix::fcntl::fcntl(&file, nix::fcntl::FcntlArg::F_OFD_GETLK(&mut lock))?;
-    Ok(lock.l_type != F_UNLCK as i16)
+    Ok((lock.l_type != F_UNLCK as i16).then_some(lock.l_pid))
 }

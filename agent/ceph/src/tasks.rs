@@ -26,6 +26,8 @@ impl NodeStorage {
         tasks.spawn("ceph-daemons", daemons::run);
         tasks.spawn("ceph-csi", csi::serve);
         tasks.spawn("ceph-attachments", check_attachments);
+        tasks.spawn("ceph-avoidance", crate::faults::avoid_monitors);
+        tasks.spawn("ceph-exclusion", crate::faults::follow_orders);
         tasks.spawn("ceph-lease-observer", observe_leases);
         tasks.spawn("ceph-garbage", collect_garbage);
         tasks.spawn("ceph-trash", crate::trash::run);

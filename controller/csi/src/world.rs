@@ -34,7 +34,8 @@ impl<'a> CsiState<'a> {
     /// Nodes that run a labelled pod. A node can only create mirror pods, which are excluded, and cannot change labels.
     fn trusted_nodes(&self, driver: &str) -> BTreeSet<String> {
         if driver == replicated::DRIVER {
-            return self.view.storage_machines();
+            let machines = self.view.storage_machines().into_iter();
+            return machines.filter(|node| !self.view.is_excluded_from_storage(node)).collect();
         }
 
         let labels = StringMap::from([(LABEL.into(), driver.into())]);

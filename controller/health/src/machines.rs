@@ -8,6 +8,7 @@ use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_objects::ingress;
 use skiff_types::plural::count;
 use skiff_types::suspicion;
+use skiff_view::claims::is_excluded_from_storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -65,6 +66,8 @@ fn absence(seen: &Observations, name: &str, node: &Node) -> Option<(Absence, Tim
 
     // Without a quorum, the condition may be outdated.
     let suspected = suspicion::condition(node).filter(|condition| condition.status != "False" && seen.has_quorum());
+    // Replicated storage reports a faulty machine that loses its fencing lease although it sends heartbeats.
+    let suspected = suspected.filter(|_| !is_excluded_from_storage(node) || missed >= suspicion::TIMEOUT_MIN);
     if suspected.is_none() && !(missed >= limit && is_heard_by_none) {
         return None;
     }

@@ -99,7 +99,7 @@ pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
 pub use external::{acme, gateway, harmless, sites, unserved};
 pub use liveness::{Liveness, NodeLiveness, Stage};
-pub use nodes::{NODE_LOST, is_ready as is_node_ready};
+pub use nodes::{NODE_LOST, is_being_fenced, is_ready as is_node_ready};
 pub use order::chains;
 pub use podgc::has_orphaned_pods;
 pub use queries::queries;

@@ -56,6 +56,7 @@ pub fn next(world: &World) -> Option<Step> {
 
     let mut steps = vec![join(spec, ceph), start(spec, ceph), purge(spec, ceph), replace_monitor(world, ceph)];
     steps.extend(spec.daemons().filter(|daemon| daemon.is_leaving()).map(|osd| empty(spec, ceph, osd)));
+    steps.push(elect_by_connectivity(ceph));
     let is_waiting = |step: &Step| step.action == Action::Wait;
     let change = steps.into_iter().flatten().min_by_key(is_waiting).or_else(|| update(world, ceph));
     change.into_iter().chain(maintain(spec, ceph)).min_by_key(is_waiting)
@@ -115,6 +116,13 @@ fn start(spec: &Spec, ceph: &CephState) -> Option<Step> {
         Action::Wait
     };
     action.named("creating the pool")
+}
+
+/// Otherwise one broken path between two monitors causes elections without end.
+fn elect_by_connectivity(ceph: &CephState) -> Option<Step> {
+    let command = json!({"prefix": "mon set election_strategy", "strategy": "connectivity"});
+    let is_due = ceph.elects_by_rank && ceph.quorum == ceph.monitors;
+    Action::Run(vec![command]).named("configuring the monitors' elections").filter(|_| is_due)
 }
 
 /// Takes removed daemons out of Ceph's maps.

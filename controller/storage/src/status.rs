@@ -33,7 +33,7 @@ pub fn describe(world: &World) -> Status {
 
     let ceph = world.ceph.clone().unwrap_or_default();
     let rebuilt_percent = rebuilt_percent(&ceph);
-    let (health, summary) = health(world, &ceph, rebuilt_percent);
+    let (health, summary) = with_exclusion(world, health(world, &ceph, rebuilt_percent));
     let mut status = Status {
         health,
         summary,
@@ -83,6 +83,15 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
     }
 }
 
+/// Ceph may not show yet that a machine is out.
+fn with_exclusion(world: &World, (health, summary): (Health, String)) -> (Health, String) {
+    match &world.excluded {
+        None => (health, summary),
+        Some(excluded) if health == Health::Healthy => (Health::Degraded, format!("{}.", excluded.summary())),
+        Some(excluded) => (health, format!("{summary} {}.", excluded.summary())),
+    }
+}
+
 /// The share of objects that have all their copies in place. `None` unless data has somewhere to go.
 fn rebuilt_percent(ceph: &CephState) -> Option<u64> {
     let objects: u64 = ceph.groups.iter().map(|group| group.objects).sum();
@@ -118,6 +127,9 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
         problems.push("the machines have newer storage settings than the cluster; run `skiff storage enable`".into());
     }
 
+    let excluded = world.excluded.as_ref();
+    problems.extend(excluded.map(|excluded| format!("node {} is faulty; {}", excluded.node, excluded.next_step())));
+
     let ceph = match &world.ceph {
         _ if status.health == Health::Starting => return problems,
         Ok(ceph) => ceph,
@@ -136,6 +148,7 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
 
     for MachineStatus { node, state, monitor, .. } in &status.machines {
         let description = match state {
+            _ if excluded.is_some_and(|excluded| excluded.node == *node) && world.is_live(node) => continue,
             MachineState::Down => "copy",
             MachineState::Up if *monitor == Some(false) => "monitor",
             _ => continue,

@@ -57,7 +57,7 @@ fn healthy(count: u8) -> World {
         let report = NodeReport { address: Some(one.survey.address), started, is_settled: true, ..Default::default() };
         (one.machine.node, Some(Ok(report)))
     });
-    World { nodes: nodes.collect(), spec, ceph: Ok(ceph) }
+    World { nodes: nodes.collect(), spec, ceph: Ok(ceph), excluded: None }
 }
 
 impl World {

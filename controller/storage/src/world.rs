@@ -1,5 +1,6 @@
 //! The input of the decisions.
 
+use skiff_storage::exclusion::Exclusion;
 use skiff_storage::observed::{CephState, NodeReport};
 use skiff_storage::spec::{Daemon, Spec};
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ pub struct World {
     /// Every node of the cluster, with `None` for one that sends no heartbeats. These are collected before `ceph`.
     pub nodes: BTreeMap<String, Option<Result<NodeReport, String>>>,
     pub ceph: Result<CephState, String>,
+    /// The faulty machine that the leader has taken out.
+    pub excluded: Option<Exclusion>,
 }
 
 impl World {

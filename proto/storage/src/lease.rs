@@ -46,6 +46,14 @@ pub async fn renew(ceph: &impl Records, node: &str, epoch: u64, clock: impl Cloc
     Ok(Some(if bug!("lease_counts_from_the_response") { clock() } else { sent_ms } + LEASE_MS))
 }
 
+/// Ends the renewals of a node that still reaches Ceph. Its pods run until the last of them has expired, so only
+/// [`Observer::revoke`] allows them to move.
+pub async fn withdraw(ceph: &impl Records, node: &str) -> Result<()> {
+    let mut record = load(ceph, node).await?;
+    record.value.epoch += 1;
+    record.store(ceph).await
+}
+
 /// Tracks how long each node has not renewed. Storage machines do so all the time, so that the wait for a lost node's
 /// storage lease runs alongside that for the leader's.
 #[derive(Default)]

@@ -12,7 +12,9 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod exclusion;
 pub mod lease;
+pub mod measured;
 pub mod observed;
 pub mod records;
 pub mod request;

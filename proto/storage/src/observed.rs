@@ -32,6 +32,8 @@ pub struct CephState {
     pub checks: BTreeMap<String, String>,
     /// The Ceph release that all OSDs run, if the cluster does not require it yet.
     pub new_release: Option<String>,
+    /// Whether the monitors elect the first one in their map, even if another one does not reach it.
+    pub elects_by_rank: bool,
     /// `None` from an agent that runs no manager.
     pub managers: Option<Managers>,
 }

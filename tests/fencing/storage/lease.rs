@@ -86,6 +86,10 @@ async fn revoke(ceph: &Ceph, clock: Clock) -> Option<u64> {
         if observer.revoke(ceph, NODE, || clock.read()).await.unwrap_or(false) {
             return Some(clock.true_ms());
         }
+        // As for a faulty machine. The call may fail like any other.
+        if ceph.is_faulty() {
+            lease::withdraw(ceph, NODE).await.ok();
+        }
         sleep(Duration::from_millis(ceph.below(1000))).await;
     }
     None

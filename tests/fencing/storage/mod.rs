@@ -1,7 +1,9 @@
-//! Simulation of replicated storage: the real attach and lease protocols, against a Ceph that delays and loses calls.
+//! Simulation of replicated storage: the real attach and lease protocols, against a Ceph that delays and loses calls,
+//! and the real detector of faulty machines.
 
 mod attach;
 mod ceph;
+mod faults;
 mod lease;
 
 use ceph::Ceph;
@@ -16,8 +18,9 @@ type Scenario = fn(u64) -> Outcome;
 
 const ATTACH: Scenario = |seed| simulate(seed, attach::run);
 const LEASE: Scenario = |seed| simulate(seed, lease::run);
+const FAULTS: Scenario = faults::run;
 
-const BUGS: [(&str, Scenario, &str); 11] = [
+const BUGS: [(&str, Scenario, &str); 19] = [
     ("attached_without_blocklist", ATTACH, attach::STALE_WRITE),
     ("blocklist_error_ignored", ATTACH, attach::STALE_WRITE),
     ("blocklist_expires", ATTACH, attach::STALE_WRITE),
@@ -29,6 +32,14 @@ const BUGS: [(&str, Scenario, &str); 11] = [
     ("revoked_lease_renewed", LEASE, lease::RUNS_TWICE),
     ("revoked_without_waiting", LEASE, lease::RUNS_TWICE),
     ("lease_counts_from_the_response", LEASE, lease::RUNS_TWICE),
+    ("busy_machine_blamed", FAULTS, faults::INNOCENT),
+    ("silent_agent_blamed", FAULTS, faults::INNOCENT),
+    ("excluded_at_first_sight", FAULTS, faults::INNOCENT),
+    ("second_machine_excluded", FAULTS, faults::SECOND),
+    ("never_needed_back", FAULTS, faults::SECOND),
+    ("lagging_copy_ignored", FAULTS, faults::STOPPED),
+    ("no_probation", FAULTS, faults::EARLY),
+    ("relapse_forgotten", FAULTS, faults::FLAPPING),
 ];
 
 /// Runs on one thread and in virtual time, so a seed always has the same result.
@@ -38,11 +49,11 @@ fn simulate(seed: u64, scenario: impl AsyncFnOnce(Arc<Ceph>) -> Outcome) -> Outc
 }
 
 #[test]
-fn a_volume_has_one_writer_and_its_pod_runs_once() {
+fn no_seed_breaks_an_invariant() {
     let one = crate::number("SKIFF_SIM_SEED");
     let seeds = one.map_or(1..=crate::number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..=seed);
 
-    for scenario in [ATTACH, LEASE] {
+    for scenario in [ATTACH, LEASE, FAULTS] {
         let run = |seed| scenario(seed).unwrap_or_else(|broken| panic!("{broken}: replay with SKIFF_SIM_SEED={seed}"));
         let failovers: usize = seeds.clone().map(run).sum();
         assert!(one.is_some() || failovers >= seeds.clone().count(), "seeds in which nothing moves show nothing");

@@ -33,6 +33,18 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
             "/volumes/replicated-undelete",
             post(async |storage: Storage, id: Json<String>| respond(storage.undelete(&id).await)),
         )
+        .route(
+            "/storage/measure",
+            post(async |storage: Storage, Json(request)| respond(storage.measure(request).await)),
+        )
+        .route(
+            "/storage/take-out",
+            post(async |storage: Storage, osd: Json<String>| respond(storage.take_out(&osd).await)),
+        )
+        .route(
+            "/storage/withdraw",
+            post(async |storage: Storage, node: Json<String>| respond(storage.withdraw(&node).await)),
+        )
         .route("/storage/avoid", post(async |storage: Storage, Json(address)| Json(storage.avoid_monitor(address))))
         .route("/storage/mark-down", post(mark_down))
         .route(

@@ -8,6 +8,7 @@ use crate::pods;
 use k8s_openapi::api::core::v1::Node;
 use skiff_types::bug;
 use skiff_types::fencing::{FENCES, annotation, is_lease_revoked, is_lease_withheld};
+use skiff_view::claims::is_excluded_from_storage;
 use skiff_view::{Key, Lease, Pod};
 
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
@@ -72,8 +73,8 @@ fn move_pod(context: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
         grace_seconds: Some(0),
     });
 
-    let message =
-        format!("Moving the pod: node {} stopped sending heartbeats and the pod's lease has expired", name(node));
+    let cause = if is_excluded_from_storage(node) { "is faulty" } else { "stopped sending heartbeats" };
+    let message = format!("Moving the pod: node {} {cause} and the pod's lease has expired", name(node));
     plan.push(Action::Event(pods::event(pod, true, "TaintManagerEviction", message)));
 }
 

@@ -3,6 +3,7 @@
 //! for pod CIDR allocation.
 
 mod eviction;
+mod excluded;
 mod fenced;
 mod leases;
 mod object;
@@ -19,6 +20,7 @@ use skiff_types::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, View};
 use std::sync::Arc;
 
+pub use excluded::is_being_fenced;
 pub(crate) use leases::Leases;
 pub use object::{NODE_LOST, resource};
 use object::{NOT_READY, TTL, event, name};
@@ -72,6 +74,7 @@ impl Controller for Nodes {
             }
         }
 
+        excluded::plan(context, node, &mut plan);
         eviction::plan(context, node, &mut plan);
         plan
     }

@@ -3,6 +3,7 @@
 //! Only a heartbeat removes these marks, so they survive a leader change. A pod's mark is removed by its node's next
 //! report of that pod: after a reboot, heartbeats resume before the pods do.
 
+use super::excluded::is_being_fenced;
 use super::object::{NODE_LOST, event, name, note, resource};
 use crate::action::{Action, Context, Plan, time};
 use crate::clock::after;
@@ -24,6 +25,9 @@ pub(super) fn node_condition(context: &Context<'_>, node: &Node) -> Option<(Node
     let (status, reason, message) = match context.liveness.stage(name(node)) {
         Some(Stage::Suspected | Stage::Unreachable) if !suspicion::is_suspected(node) => {
             ("True", "NodeSuspected", "The node sends no heartbeats and has probably failed")
+        }
+        Some(Stage::Disconnected) if !is_silent && is_being_fenced(context.view, node) => {
+            ("Unknown", "NodeFenced", "The node gets no fencing lease until its pods with replicated volumes have left")
         }
         Some(Stage::Disconnected) if !is_silent => (
             "Unknown",

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use skiff_fleet::{HeartbeatStatus, Heartbeats};
 use skiff_reconcile::{Liveness, NodeLiveness, Stage};
 use skiff_types::bug;
+use skiff_types::fencing::LAPSED_MS;
 use skiff_types::suspicion::TIMEOUT_MIN;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -50,6 +51,8 @@ pub struct MonitoredNode<'a> {
     pub timeout: Option<Duration>,
     /// Its agent has never reported a status, so it runs nothing that could fail over.
     pub is_joining: bool,
+    /// Its fenced pods must stop although it may send heartbeats, so it counts as disconnected.
+    pub is_being_fenced: bool,
 }
 
 /// The failure detector. Call [`NodeMonitor::next`] every [`DETECT_INTERVAL`].
@@ -67,11 +70,26 @@ struct History {
     silent_for: Duration,
     /// Its timeout as extended by flapping, and when the extension expires.
     extended: Option<(Duration, Instant)>,
+    /// The first evaluation at which it was known to get no fencing lease.
+    withheld_since: Option<Instant>,
 }
 
 impl History {
     fn extended_timeout(&self, now: Instant) -> Duration {
         self.extended.filter(|(_, expires)| now < *expires).map_or(Duration::ZERO, |(timeout, _)| timeout)
+    }
+
+    /// The state of a node that is being fenced, whose heartbeats alone would give it the state `heard`.
+    fn fenced(&self, heard: NodeLiveness, (now, wall_time): (Instant, Timestamp)) -> NodeLiveness {
+        let withheld_for = self.withheld_since.map_or(Duration::ZERO, |since| now.duration_since(since));
+        let has_lapsed = withheld_for > Duration::from_millis(LAPSED_MS);
+
+        match heard {
+            NodeLiveness::Silent { stage, since, lapsed } => {
+                NodeLiveness::Silent { stage, since, lapsed: lapsed || has_lapsed }
+            }
+            _ => NodeLiveness::Silent { stage: Stage::Disconnected, since: wall_time, lapsed: has_lapsed },
+        }
     }
 
     /// Adds `period` to the silence, or ends the silence if the last heartbeat is newer.
@@ -144,7 +162,7 @@ impl NodeMonitor {
         // When most nodes are silent, the fault is not theirs, and their timeouts are not extended.
         let is_partitioned = old.is_partitioned();
         let mut observed = Vec::with_capacity(nodes.len());
-        for &MonitoredNode { name, timeout, is_joining } in nodes {
+        for &MonitoredNode { name, timeout, is_joining, is_being_fenced } in nodes {
             let since_heartbeat = heartbeats.silence(name, now).unwrap_or(Duration::MAX);
             let was_silent = silent.contains(name);
             let was_suspected = was_silent && old.lost_since(name).is_some() && !is_partitioned;
@@ -176,6 +194,8 @@ impl NodeMonitor {
                     silence.stage(timeouts).map_or(NodeLiveness::Late, silent)
                 }
             };
+            history.withheld_since = history.withheld_since.or(Some(now)).filter(|_| was_silent);
+            let state = if is_being_fenced { history.fenced(state, (now, wall_time)) } else { state };
             observed.push((name.to_owned(), state));
         }
 

@@ -60,10 +60,13 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
 }
 
 fn monitored_nodes<'v>(view: &'v View, heartbeats: &Heartbeats, now: Instant) -> Vec<MonitoredNode<'v>> {
+    let storage_machines = view.storage_machines();
     let nodes = view.nodes.iter().map(|(Key { name, .. }, node)| {
+        let is_being_fenced = storage_machines.contains(name) && skiff_reconcile::is_being_fenced(view, node);
+
         // Only a silent node's object matters, and reading thousands at each tick is costly.
         if heartbeats.silence(name, now).is_some_and(|silence| silence < suspicion::TIMEOUT_MIN) {
-            return MonitoredNode { name, ..Default::default() };
+            return MonitoredNode { name, is_being_fenced, ..Default::default() };
         }
 
         MonitoredNode {
@@ -71,6 +74,7 @@ fn monitored_nodes<'v>(view: &'v View, heartbeats: &Heartbeats, now: Instant) ->
             // The node controller reports an invalid timeout.
             timeout: suspicion::timeout_of(node).and_then(Result::ok),
             is_joining: node.status.as_ref().is_none_or(|status| status.conditions.is_none()),
+            is_being_fenced,
         }
     });
     nodes.collect()
@@ -91,7 +95,10 @@ fn log_changes(old: &Liveness, new: &Liveness, changed: &[Change]) {
     for node in changed.iter().map(|change| &change.key.name).filter(|node| old.stage(node) != new.stage(node)) {
         match new.stage(node) {
             Some(Stage::Disconnected) => {
-                tracing::warn!(node, "node sends no heartbeats but may still serve; keeping its endpoints")
+                tracing::warn!(
+                    node,
+                    "node sends no heartbeats or is being fenced, but may still serve; keeping its endpoints"
+                )
             }
             Some(_) if old.lost_since(node).is_none() => {
                 tracing::warn!(node, "node stopped sending heartbeats; withdrawing its endpoints")

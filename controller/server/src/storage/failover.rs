@@ -3,7 +3,6 @@
 use super::{machines, stored};
 use crate::state::Leader;
 use anyhow::{Result, ensure};
-use futures_util::future::select_ok;
 use skiff_apiserver::{Client, PatchType, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_json::json;
@@ -88,7 +87,7 @@ impl SilentNode {
             }
 
             if let Some(version) = self.due_version() {
-                match self.call_others("revoke", &self.name, 2).await {
+                match self.revoke().await {
                     Ok(()) => self.mark_revoked(&version).await?,
                     Err(error)
                         if !is_explained && refused_since.get_or_insert(Instant::now()).elapsed() > EXPLAIN_AFTER =>
@@ -132,22 +131,22 @@ impl SilentNode {
 
     /// Calls up to `count` other storage machines at once, and succeeds as soon as one of them responds with true.
     async fn call_others(&self, route: &str, argument: &str, count: usize) -> Result<()> {
-        let server = &self.leader.server;
-        let mut others = server.view.read().storage_machines();
-        others.retain(|node| *node != self.name && machines::is_live(server, node));
-        ensure!(!others.is_empty(), "no other storage machine sends heartbeats");
+        let check = |is_done: bool| {
+            ensure!(is_done, "Ceph still hears from its node");
+            Ok(())
+        };
+        machines::call_others(&self.leader.server, &self.name, route, &json!(argument), count, check).await
+    }
 
-        let mut calls = Vec::new();
-        for node in others.iter().take(count) {
-            calls.push(Box::pin(async move {
-                ensure!(
-                    machines::call::<bool>(server, node, route, &json!(argument)).await?,
-                    "Ceph still hears from its node"
-                );
-                Ok(())
-            }));
+    async fn revoke(&self) -> Result<()> {
+        let revoked = self.call_others("revoke", &self.name, 2).await;
+
+        // A faulty machine may still reach the part of Ceph that has its lease.
+        let server = &self.leader.server;
+        if revoked.is_err() && server.view.read().is_excluded_from_storage(&self.name) {
+            machines::call_others(server, &self.name, "withdraw", &json!(self.name), 2, Ok).await?;
         }
-        select_ok(calls).await.map(drop)
+        revoked
     }
 
     async fn explain(&self, cause: &anyhow::Error) {

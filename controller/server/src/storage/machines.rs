@@ -1,9 +1,10 @@
 //! Calls the storage routes of nodes.
 
+use super::exclusions;
 use crate::ServerState;
 use crate::volumes::node;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use serde::de::DeserializeOwned;
 use skiff_json::{Value, json};
 use skiff_storage::request::{Machine, SyncRequest};
@@ -45,8 +46,9 @@ pub async fn call<T: DeserializeOwned>(server: &ServerState, node: &str, route: 
 /// Calls Ceph through a storage machine.
 pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, route: &str, body: &Value) -> Result<T> {
     let mut seen = BTreeSet::new();
-    let nodes: Vec<_> =
+    let mut nodes: Vec<_> =
         spec.daemons().map(|daemon| &daemon.node).filter(|node| seen.insert(*node) && is_live(server, node)).collect();
+    nodes.sort_by_key(|node| server.view.read().is_excluded_from_storage(node));
 
     let mut failure = anyhow!("no storage machine sends heartbeats");
     for node in nodes.into_iter().take(MACHINES_TRIED) {
@@ -56,6 +58,28 @@ pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, ro
         }
     }
     Err(failure)
+}
+
+/// Calls up to `count` storage machines other than `except` at once, until one response passes `check`.
+pub async fn call_others<T: DeserializeOwned>(
+    server: &ServerState,
+    except: &str,
+    route: &str,
+    body: &Value,
+    count: usize,
+    check: fn(T) -> Result<()>,
+) -> Result<()> {
+    let view = server.view.read();
+    let mut others = Vec::from_iter(view.storage_machines());
+    others.retain(|node| node != except && is_live(server, node));
+    others.sort_by_key(|node| view.is_excluded_from_storage(node));
+    ensure!(!others.is_empty(), "no other storage machine sends heartbeats");
+
+    let mut calls = Vec::new();
+    for node in others.iter().take(count) {
+        calls.push(Box::pin(async move { check(call(server, node, route, body).await?) }));
+    }
+    select_ok(calls).await.map(drop)
 }
 
 /// Sends every node the spec, and collects their state and Ceph's.
@@ -72,7 +96,8 @@ pub async fn gather(server: &ServerState, spec: Spec) -> World {
         Phase::Disabling => Err(anyhow!("replicated storage is being disabled")),
         _ => call_any(server, &spec, "observe", &Value::Null).await,
     };
-    World { spec, nodes, ceph: ceph.map_err(|error| format!("{error:#}")) }
+    let excluded = exclusions::current(&server.view.read());
+    World { spec, nodes, ceph: ceph.map_err(|error| format!("{error:#}")), excluded }
 }
 
 pub async fn survey(server: &ServerState, machine: Machine) -> Result<Candidate> {

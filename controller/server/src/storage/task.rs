@@ -1,6 +1,6 @@
 //! The leader's task that carries out the plan, and the metrics of its last round.
 
-use super::{machines, stored};
+use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
 use anyhow::Result;
@@ -8,6 +8,7 @@ use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
+use skiff_storage::exclusion::Exclusion;
 use skiff_storage::status::Health;
 use skiff_storage_controller::plan::{self, Action};
 use skiff_storage_controller::status;
@@ -42,10 +43,11 @@ pub async fn run(leader: Leader) -> TaskResult {
     }
 }
 
-/// What starts a round early: the spec's version, and the number of nodes. `None` if storage is not enabled.
-fn inputs(server: &ServerState) -> Option<(String, usize)> {
+/// What starts a round early: the spec's version, the number of nodes, and the machine that is out. `None` if
+/// storage is not enabled.
+fn inputs(server: &ServerState) -> Option<(String, usize, Option<Exclusion>)> {
     let view = server.view.read();
-    Some((stored::version(&view)?, view.nodes.len()))
+    Some((stored::version(&view)?, view.nodes.len(), exclusions::current(&view)))
 }
 
 /// Takes one step, and returns the pause before the next.

@@ -21,6 +21,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(8);
 const LIVE_SILENCE_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The agent does not have the route.
+#[derive(Debug, thiserror::Error)]
+#[error("node {0} runs an older release; run `skiff upgrade`")]
+pub struct OlderRelease(String);
+
 /// One end of a move.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Side {
@@ -50,7 +55,7 @@ fn is_live(server: &ServerState, view: &View, node: &str) -> bool {
 /// A live machine that holds a copy of the replicated storage. The choice is stable, as incremental backups need.
 pub fn storage_machine(server: &ServerState, view: &View, preferred: &str) -> anyhow::Result<String> {
     let live = view.storage_machines().into_iter().filter(|node| is_live(server, view, node));
-    live.min_by_key(|node| node != preferred)
+    live.min_by_key(|node| (view.is_excluded_from_storage(node), node != preferred))
         .context("no machine of the replicated storage is ready; see `skiff storage status`")
 }
 
@@ -114,7 +119,7 @@ pub async fn send(server: &ServerState, node: &str, request: Request<Body>) -> a
 
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),
-        StatusCode::NOT_FOUND => bail!("node {node} runs an older release; run `skiff upgrade`"),
+        StatusCode::NOT_FOUND => Err(OlderRelease(node.into()).into()),
         _ => {
             let message = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?;
             let message = String::from_utf8_lossy(&message[..message.len().min(ERROR_BYTES_MAX)]);

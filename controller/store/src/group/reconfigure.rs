@@ -230,6 +230,13 @@ impl Store {
         }
     }
 
+    /// Transfers leadership to the most up-to-date other voter. Must be called on the leader.
+    pub async fn give_up_leadership(&self) -> Result<(), Error> {
+        let progress = self.progress().await;
+        let others = progress.iter().filter(|member| member.votes && member.id != self.id());
+        self.transfer_to_best(&others.map(|member| member.id).collect::<Vec<_>>()).await
+    }
+
     /// Transfers leadership to another voter. Must be called on the leader.
     pub async fn move_leader(&self, to: MemberId) -> Result<(), Error> {
         if !self.leadership().borrow().is_leader() {

@@ -10,6 +10,7 @@ struct Cluster {
     now: Instant,
     own_timeout: Option<Duration>,
     is_joining: bool,
+    is_being_fenced: bool,
 }
 
 impl Cluster {
@@ -18,8 +19,15 @@ impl Cluster {
         let now = Instant::now();
         let monitor = NodeMonitor::begin(&beats, NodeTimeouts::default(), now);
 
-        let mut cluster =
-            Cluster { beats, monitor, liveness: Liveness::default(), now, own_timeout: None, is_joining: false };
+        let mut cluster = Cluster {
+            beats,
+            monitor,
+            liveness: Liveness::default(),
+            now,
+            own_timeout: None,
+            is_joining: false,
+            is_being_fenced: false,
+        };
         cluster.healthy_for(5000);
         cluster
     }
@@ -39,7 +47,12 @@ impl Cluster {
         }
 
         let nodes = [
-            MonitoredNode { name: "n", timeout: self.own_timeout, is_joining: self.is_joining },
+            MonitoredNode {
+                name: "n",
+                timeout: self.own_timeout,
+                is_joining: self.is_joining,
+                is_being_fenced: self.is_being_fenced,
+            },
             MonitoredNode { name: "other", ..Default::default() },
         ];
         self.liveness = self.monitor.next(&self.beats, &nodes, &self.liveness, (self.now, Timestamp::UNIX_EPOCH));
@@ -165,4 +178,21 @@ fn the_wait_for_a_first_heartbeat_starts_with_the_first_status() {
 
     assert_eq!(cluster.silent_for(9000), None);
     assert_eq!(cluster.silent_for(2000), Some(Stage::Suspected));
+}
+
+#[test]
+fn the_lease_of_a_node_that_is_being_fenced_lapses_despite_its_heartbeats() {
+    let mut cluster = Cluster { is_being_fenced: true, ..Cluster::new() };
+    for _ in 0..=LAPSED_MS / 100 + 1 {
+        cluster.step(100, true);
+        assert_eq!((cluster.liveness.stage("n"), cluster.liveness.has_lapsed("n")), (Some(Stage::Disconnected), false));
+    }
+    cluster.step(100, true);
+    assert!(cluster.liveness.has_lapsed("n"));
+
+    cluster.is_being_fenced = false;
+    cluster.healthy_for(100);
+    cluster.is_being_fenced = true;
+    cluster.step(100, true);
+    assert!(!cluster.liveness.has_lapsed("n"), "it may have got a lease in between");
 }

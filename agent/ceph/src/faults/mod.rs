@@ -1,0 +1,15 @@
+//! A storage machine's part in the search for a faulty one: it measures for the leader, and stays out when told to.
+//!
+//! Nothing here writes to the machine's disk on a thread of the runtime, since that disk may be what hangs.
+
+mod admin_socket;
+mod avoidance;
+mod exclusion;
+mod measure;
+mod path;
+mod pending;
+mod state;
+
+pub(crate) use avoidance::avoid_monitors;
+pub(crate) use exclusion::follow_orders;
+pub(crate) use state::FaultState;
