@@ -9,8 +9,8 @@ import pytest
 
 from diagnostics.test_bundle import bundle
 from diagnostics.test_timeline import tenant_kubeconfig
-from diagnostics.verdict_faults import SoakMachine
 from harness.bench import BINARY, GATEWAY, Cluster, service, wait_until, web_pod, workload
+from harness.faulty_machine import FaultyMachine
 from harness.receiver import JSON_PATH, SECRET, Receiver
 from harness.tools import require_variable
 from upgrades import test_upgrade_command
@@ -272,9 +272,8 @@ def test_messages_outlast_an_outage_of_the_receiver_and_a_restart(bench, receive
 
 @pytest.mark.long
 @pytest.mark.alone
-def test_the_only_server_sends_while_its_disk_hangs(bench, receiver, request):
-    request.addfinalizer(lambda: bench.machines["s1"].discard())
-    cluster = Cluster(bench, agents=0, kind=SoakMachine)
+def test_the_only_server_sends_while_its_disk_hangs(bench, receiver):
+    cluster = Cluster(bench, agents=0, kind=FaultyMachine)
     receiver.add_to(cluster)
 
     with cluster["s1"].disk_hung():

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from backups import mock_bucket
-from diagnostics.verdict_faults import FAULTS, HARMLESS, VIP, Scene
+from diagnostics.verdict_faults import FAULTS, HARMLESS, STORAGE_FAULTS, VIP, Scene, StorageScene, restart
 from harness.bench import http_get, network_of, wait_until
 from harness.receiver import Receiver
 
@@ -32,7 +32,8 @@ CLEARED_SECONDS = 30
 QUIET_SECONDS = 30
 # The share of the faults that last until their alert.
 ALERT_SHARE = 0.25
-HARMFUL = re.compile(r"--replace|member (rm|remove)|delete node|start-empty|uninstall")
+# `skiff storage add --replace` deletes a copy only after it has made another.
+HARMFUL = re.compile(r"^(?!.*storage add).*--replace|member (rm|remove)|delete node|start-empty|uninstall")
 
 
 class Clients:
@@ -211,22 +212,26 @@ class Soak:
         return {"event": event.__name__, "cleared": cleared}
 
 
-def schedule(choices, count):
+def schedule(choices, kinds, count):
     """Every kind of event occurs before any occurs again."""
     events = []
     while len(events) < count:
-        events += choices.sample(FAULTS + HARMLESS, len(FAULTS + HARMLESS))
+        events += choices.sample(kinds, len(kinds))
     return events[:count]
 
 
-def test_the_verdict_matches_what_clients_feel(bench):
+@pytest.mark.parametrize(
+    ("scene_class", "kinds", "count"),
+    [(Scene, FAULTS + HARMLESS, 40), (StorageScene, [*STORAGE_FAULTS, restart], 12)],
+    ids=["local", "replicated"],
+)
+def test_the_verdict_matches_what_clients_feel(bench, scene_class, kinds, count):
     choices = random.Random(int(os.environ.get("SKIFF_SOAK_SEED", "1")))
-    events = schedule(choices, int(os.environ.get("SKIFF_SOAK_OPERATIONS", "40")))
+    events = schedule(choices, kinds, int(os.environ.get("SKIFF_SOAK_OPERATIONS", count)))
 
     with contextlib.ExitStack() as stack:
-        stack.callback(lambda: [machine.discard() for machine in bench.machines.values()])
         receiver = stack.enter_context(Receiver(bench))
-        scene = Scene(bench, stack.enter_context(mock_bucket.serving(bench)), choices)
+        scene = scene_class(bench, stack.enter_context(mock_bucket.serving(bench)), choices)
         clients = stack.enter_context(Clients(scene.cluster))
         observer = stack.enter_context(Observer(scene.cluster))
 
@@ -235,7 +240,7 @@ def test_the_verdict_matches_what_clients_feel(bench):
         receiver.add_to(scene.cluster)
         for event in events:
             known = len(soak.violations)
-            result = soak.run_fault(event) if event in FAULTS else soak.run_harmless(event)
+            result = soak.run_harmless(event) if event in HARMLESS else soak.run_fault(event)
             print(time.strftime("%T", time.gmtime()), json.dumps(result), *soak.violations[known:], flush=True)
 
     assert not soak.violations and not observer.harmful_steps

@@ -5,15 +5,15 @@ when its block ends.
 """
 
 import contextlib
-import threading
 import time
 from pathlib import Path
 
 from backups import mock_bucket
 from failover.test_wrong_clock import set_clock
 from harness import preload
-from harness.bench import BINARY, GATEWAY, SUBNET, Cluster, run, wait_until, web_pod, workload
-from harness.storage_machine import DiskMachine
+from harness.bench import BINARY, GATEWAY, SUBNET, Cluster, web_pod, workload
+from harness.faulty_machine import FaultyMachine
+from harness.storage import StorageCluster, claim
 from harness.tools import fail_without
 
 VIP = f"{SUBNET}.200"
@@ -31,48 +31,13 @@ while [ ! -e /data/crash ]; do sleep 1; done; exit 3
 """
 
 
-class SoakMachine(DiskMachine):
-    """Its disk is a file on a file system of its own, so freezing that one hangs the block device."""
-
-    def __init__(self, bench, name, octet):
-        super().__init__(bench, name, octet)
-        self.below = self.dir / "below"
-        self.below.mkdir()
-        run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init", self.dir / "below.img", "17G")
-        run("mount", "-o", "loop,noinit_itable", self.dir / "below.img", self.below)
-        run("cp", "--sparse=always", self._disk, self.below / "disk")
-        self._disk = self.below / "disk"
-
+class SoakMachine(FaultyMachine):
     def boot(self):
         super().boot()
         # libfaketime leaves shared memory behind when it is killed.
         self.sh("mount -t tmpfs shm /dev/shm")
         set_clock(self, "+0")
         return self
-
-    @contextlib.contextmanager
-    def disk_hung(self):
-        assert self.below.is_mount()
-        run("fsfreeze", "--freeze", self.below)
-        try:
-            yield
-        finally:
-            run("fsfreeze", "--unfreeze", self.below)
-
-    @contextlib.contextmanager
-    def deaf_to(self, *others):
-        """Incoming packets of these machines are lost, also those of their pods."""
-        senders = ", ".join(f"02:00:00:00:00:{other.octet:02x}" for other in others)
-        chain = f"chain in {{ type filter hook prerouting priority -400; ether saddr {{ {senders} }} drop; }}"
-        self.run("nft", f"table inet deaf {{ {chain}; }}")
-        try:
-            yield
-        finally:
-            self.run("nft", "delete table inet deaf")
-
-    def discard(self):
-        self.power_off()
-        wait_until(f"the disk of {self.name} is released", lambda: run("umount", self.below))
 
 
 def site(name, **spec):
@@ -144,6 +109,27 @@ class Scene:
         self.cluster.patch(f"{DEPLOYMENTS}/ledger", {"spec": {"template": template}})
 
 
+class StorageScene(Scene):
+    """Three servers with a virtual IP and replicated storage, on which the ledger has its volume."""
+
+    def __init__(self, bench, _bucket, random):
+        self.random = random
+        self.cluster = StorageCluster(bench, kind=FaultyMachine, server_flags=[f"--virtual-ip={VIP}"])
+        for machine in self.cluster.machines:
+            machine.prepare_monitor_clock()
+            self.cluster.wait_for_health()
+
+        _, deployment = ledger()
+        del deployment["spec"]["template"]["spec"]["nodeSelector"]
+        web = workload("Deployment", "web", web_pod(), replicas=3)
+        self.cluster.apply(web, claim("ledger", "64Mi"), deployment, *site("web"), *site("ledger"))
+        self.cluster.apply({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "pulse"}})
+        self.cluster.wait_for_pods(4)
+
+    def writing_machine(self):
+        return self.any_machine()
+
+
 def machines(*some):
     return {("Machine", machine.name) for machine in some}
 
@@ -193,22 +179,9 @@ def hung_disk(scene):
 @contextlib.contextmanager
 def slow_disk(scene):
     victim = scene.writing_machine()
-    is_repaired = threading.Event()
-
-    def stutter():
-        while not is_repaired.is_set():
-            with victim.disk_hung():
-                is_repaired.wait(4)
-            # A server's quick writes between the stalls must not hide them.
-            is_repaired.wait(0.7 if victim in scene.cluster.servers else 0)
-
-    thread = threading.Thread(target=stutter)
-    thread.start()
-    try:
+    # A server's quick writes between the stalls must not hide them.
+    with victim.disk_slow(4, 0.7 if victim in scene.cluster.servers else 0):
         yield machines(victim)
-    finally:
-        is_repaired.set()
-        thread.join()
 
 
 @contextlib.contextmanager
@@ -224,6 +197,13 @@ def wrong_clock(scene):
     set_clock(victim, scene.random.choice(["-40", "+40", "+1h"]))
     yield machines(victim)
     set_clock(victim, "+0")
+
+
+@contextlib.contextmanager
+def wrong_monitor_clock(scene):
+    victim = scene.any_machine()
+    with victim.monitor_clock_off(scene.random.choice([-2, 2, 40])):
+        yield machines(victim) | {("Storage", "")}
 
 
 @contextlib.contextmanager
@@ -294,3 +274,4 @@ FAULTS = [
     *(bad_deploy, broken_app, rejecting_bucket, failing_ca),
 ]
 HARMLESS = [short_cut, restart, drain, good_deploy]
+STORAGE_FAULTS = [power_cut, partial_cut, hung_disk, slow_disk, wrong_monitor_clock]

@@ -388,6 +388,7 @@ class Bench:
 
     def __init__(self, directory):
         self.dir, self.name, self.machines = directory, f"bench-{os.getpid()}-{directory.name}", {}
+        self.after_halt = contextlib.ExitStack()
         hold = ["unshare", "--net", "sh", "-c", "echo up; read -r _"]
         self._holder = subprocess.Popen(hold, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self._holder.stdout.readline()
@@ -429,6 +430,7 @@ class Bench:
         # The other machines halt even if one does not.
         with contextlib.ExitStack() as stack:
             stack.callback(self._holder.communicate)
+            stack.enter_context(self.after_halt)
             for machine in reversed(self.machines.values()):
                 stack.callback(machine.power_off)
 

@@ -1,28 +1,34 @@
 """Seeded faults under two PostgreSQL databases on replicated volumes.
 
 After each fault, both must have every acknowledged commit, no replaced server may have acknowledged one, and the
-storage must return to three copies by itself. Every power cut loses the machine's unsynced writes.
+storage must return to three copies by itself. A fault of one machine may stall neither for more than 20 s. Every power cut loses the machine's unsynced writes.
 
 SKIFF_FAULTS is the number of faults, SKIFF_FAULT_SEED selects their order, targets and lengths, and SKIFF_FAULT_KINDS
 limits them to some of FAULTS, separated by commas. `pytest -s` shows a line for each.
 """
 
 import contextlib
+import functools
 import itertools
 import os
 import random
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from harness.bench import wait_until, web_pod
 from harness.commit_log import Commit, CommitLog, stale_commits
-from harness.storage import Database, StorageCluster
-from harness.storage_machine import DiskMachine, filled
+from harness.faulty_machine import FaultyMachine
+from harness.storage import Database, StorageCluster, claim
+from harness.storage_machine import filled
+from storage import half_faults
 
 MIB = 1 << 20
 COUNT = int(os.environ.get("SKIFF_FAULTS", 100))
+STALL_SECONDS_MAX = 20
 # Takes memory until the kernel kills it, which must happen long before the loop ends.
 MEMORY_HOG = "import time\nheld = [time.sleep(0.05) or b'x' * (4 << 20) for _ in range(512)]"
 
@@ -45,10 +51,22 @@ class Scenario:
         for log in self.logs.values():
             log.wait_for_commit(since=since, timeout=75)
 
+    def attach_spare_volume(self):
+        """A running volume needs no monitor, but an attach does."""
+        volumes = [{"name": "scratch", "persistentVolumeClaim": {"claimName": "spare"}}]
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "spare"}, "spec": web_pod(volumes=volumes)}
+        self.cluster.apply(claim("spare", "32Mi"), pod)
+        self.cluster.kubectl("wait", "--for=condition=Ready", "pod/spare", f"--timeout={STALL_SECONDS_MAX}s")
+        self.cluster.kubectl("delete", "pod", "spare")
+
+    def exclusions(self):
+        events = self.cluster.get("/api/v1/events?fieldSelector=reason%3DStorageExcluded")["items"]
+        return max((event["lastTimestamp"] for event in events), default=None)
+
     def recover(self):
         self.wait_for_commits()
         self.cluster.wait_for_nodes()
-        self.cluster.wait_for_health()
+        self.cluster.wait_for_health(timeout=300)
 
 
 def write_ballast(database, megabytes):
@@ -199,7 +217,44 @@ def memory_pressure(scenario):
     return f"{machine.name} with {limit // MIB} MiB"
 
 
+def busy_cluster(scenario):
+    """Bulk writes of both databases queue up on all disks. That is no machine's fault."""
+    before = scenario.exclusions()
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(write_ballast, scenario.cluster.databases, itertools.repeat(48)))
+    assert scenario.exclusions() == before
+    return "nothing was taken out"
+
+
+def half_working(fault):
+    """The fault lasts until its machine is out and named, and has lost its databases."""
+
+    @functools.wraps(fault)
+    def run(scenario):
+        cluster = scenario.cluster
+        with fault(*scenario.random.sample(cluster.machines, 2), scenario.random) as (suspects, cause):
+            name = half_faults.wait_for_exclusion(cluster, suspects, cause)
+            witness = next(server for server in cluster.servers if server not in suspects)
+            if fault is half_faults.wrong_clock:
+                scenario.attach_spare_volume()
+            else:
+                wait_until(f"the databases have left {name}", lambda: name not in nodes_of_pods(cluster, witness), 60)
+            scenario.wait_for_commits()
+            assert half_faults.excluded(cluster, witness) == [name]
+        return f"{' and '.join(machine.name for machine in suspects)}, took out {name}"
+
+    return run
+
+
+def nodes_of_pods(cluster, server):
+    return {pod["spec"].get("nodeName") for pod in cluster.get("/api/v1/namespaces/default/pods", server)["items"]}
+
+
+# These are not faults of one machine.
+UNBOUNDED = [power_cut_of_all, fault_during_rebuild, full_volume]
 FAULTS = [
+    *map(half_working, half_faults.FAULTS),
+    busy_cluster,
     *[power_cut] * 3,
     quick_reboot,
     power_cut_of_all,
@@ -227,9 +282,15 @@ def schedule(generator):
 @pytest.mark.timeout(600 + 120 * COUNT)
 def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(bench):
     seed = int(os.environ.get("SKIFF_FAULT_SEED", 1))
-    cluster = StorageCluster(bench, kind=DiskMachine)
+    cluster = StorageCluster(bench, kind=FaultyMachine)
+    for machine in cluster.machines:
+        machine.prepare_monitor_clock()
+        cluster.wait_for_health()
+
     orders = Database(cluster, "orders", prefer="s1")
     users = Database(cluster, "users", prefer="s2", kind="Deployment")
+
+    long_stalls = []
 
     with CommitLog(orders) as orders_log, CommitLog(users) as users_log:
         scenario = Scenario(cluster, {orders: orders_log, users: users_log}, seed)
@@ -242,9 +303,12 @@ def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(benc
             scenario.recover()
             orders_log.check()
             users_log.check()
+            stalls = [orders_log.longest_stall(started), users_log.longest_stall(started)]
+            if max(stalls) > STALL_SECONDS_MAX and fault not in UNBOUNDED:
+                long_stalls.append((number, fault.__name__, max(stalls)))
             print(
                 f"{target}; took {ended - started:.1f} s, healthy {time.monotonic() - ended:.1f} s later; "
-                f"stalls {orders_log.longest_stall(started):.1f} and {users_log.longest_stall(started):.1f} s; "
+                f"stalls {stalls[0]:.1f} and {stalls[1]:.1f} s; "
                 f"{len(orders_log.commits) + len(users_log.commits)} commits verified",
                 flush=True,
             )
@@ -255,6 +319,7 @@ def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(benc
     for database, log in scenario.logs.items():
         log.check()
         database.check_integrity()
+    assert not long_stalls
 
 
 def test_only_a_commit_sent_after_the_successors_first_is_stale():

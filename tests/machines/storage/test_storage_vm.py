@@ -3,14 +3,17 @@
 The copies stay on the namespace machines, so qemu emulates only the agent, the kernel's client and PostgreSQL.
 """
 
+import random
+
 import pytest
 
 from harness.bench import BINARY, GATEWAY, SUBNET, run, wait_until
 from harness.commit_log import CommitLog, Connection
+from harness.faulty_machine import FaultyMachine
 from harness.storage import Database, StorageCluster
-from harness.storage_machine import DiskMachine
 from harness.tools import require_virtual_machines
 from harness.vm import TEST_TIMEOUT, TIMEOUT, VirtualMachine
+from storage import half_faults
 
 pytestmark = [pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(TEST_TIMEOUT)]
 
@@ -22,7 +25,9 @@ NETWORK = f"[Match]\nDriver=virtio_net\n[Network]\nAddress={ADDRESS}/24\nGateway
 @pytest.fixture(scope="module")
 def cluster(module_bench):
     require_virtual_machines()
-    return StorageCluster(module_bench, kind=DiskMachine)
+    cluster = StorageCluster(module_bench, kind=FaultyMachine)
+    cluster["s1"].prepare_monitor_clock()
+    return cluster
 
 
 @pytest.fixture(scope="module")
@@ -80,6 +85,16 @@ def test_the_kernel_client_keeps_writing_when_a_copy_is_lost(cluster, database, 
         assert log.wait_for_commit().server == cut.server
     print(f"stalled for {log.longest_stall(cut.sent):.1f} s")
     cluster.power_on(cluster["s3"])
+
+
+@pytest.mark.parametrize("fault", half_faults.FAULTS, ids=lambda fault: fault.__name__)
+def test_the_kernel_client_keeps_writing_beside_a_machine_that_half_works(cluster, log, fault):
+    before = log.wait_for_commit()
+    with fault(cluster["s1"], cluster["s2"], random.Random(1)) as (suspects, cause):
+        half_faults.wait_for_exclusion(cluster, suspects, cause)
+        for _ in range(10):
+            assert log.wait_for_commit().server == before.server
+    print(f"stalled for {log.longest_stall(before.sent):.1f} s")
 
 
 def test_a_mapped_volume_expands(cluster, vm, log):
