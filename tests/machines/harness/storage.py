@@ -26,17 +26,18 @@ CEPH_IMAGE = "ceph:test"
 
 
 @functools.cache
-def ceph_archive():
-    """The archive of CEPH_IMAGE: $SKIFF_CEPH_IMAGE, or else one built with the binary under test."""
+def ceph_archive(release=None):
+    """The archive of CEPH_IMAGE: $SKIFF_CEPH_IMAGE, or else one built here, optionally from an earlier release's file."""
     if not all(map(os.path.exists, ["/dev/fuse", "/dev/loop-control"])):
         pytest.fail("this test needs FUSE and loop devices: run `modprobe -a fuse loop`", pytrace=False)
-    if path := os.environ.get("SKIFF_CEPH_IMAGE"):
+    if not release and (path := os.environ.get("SKIFF_CEPH_IMAGE")):
         return path
 
     # The build needs the caller's proxy, which `run` removes.
     proxies = [f"{name}={value}" for name, value in os.environ.items() if name.lower().endswith("_proxy")]
-    directory = Path(require_variable("SKIFF_TOOLS"), "ceph")
-    return run("env", *proxies, ROOT / "tests/tools/ceph-image", BINARY, directory, timeout=1800).stdout.strip()
+    directory = Path(require_variable("SKIFF_TOOLS"), f"ceph-{Path(release).name}" if release else "ceph")
+    command = [ROOT / "tests/tools/ceph-image", BINARY, directory, *filter(None, [release])]
+    return run("env", *proxies, *command, timeout=1800).stdout.strip()
 
 
 def claim(name, size="512Mi", storage_class=CLASS, **spec):
