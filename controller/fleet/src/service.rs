@@ -119,6 +119,7 @@ impl Fleet for FleetService {
         let mut cursor = Cursor::default();
         let (sender, receiver) = mpsc::channel(4);
         let api = self.sessions.api.clone();
+        let published = self.sessions.fleet_publisher.revision();
 
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
@@ -128,6 +129,7 @@ impl Fleet for FleetService {
             let mut renewal_task = Some(renewal_task);
             let mut interval = INTERVAL;
             let mut is_prober = false;
+            let mut lag = Lag::default();
             while let Ok(Some(beat)) = stream.message().await {
                 heartbeats.record(&node, beat.applied, beat.shutting_down, Instant::now());
                 if beat.can_probe && !is_prober {
@@ -156,6 +158,12 @@ impl Fleet for FleetService {
                         tokio::spawn(renewal_task);
                     }
                     renewal_requests.send_replace(beat.sequence);
+                }
+
+                let revision = *published.borrow();
+                if lag.is_due(beat.applied, revision) {
+                    // A slow reader gets the next report.
+                    drop(sender.try_send(Ok(heartbeat_response(&heartbeats, 0, revision))));
                 }
 
                 let current_interval = heartbeats.interval();
@@ -309,6 +317,24 @@ impl Fleet for FleetService {
     async fn remove_member(&self, request: Request<pb::MemberName>) -> Result<Response<pb::MemberList>, Status> {
         require_admin(&request)?;
         Ok(Response::new(self.sessions.api.remove_member(request.into_inner().name).await?))
+    }
+}
+
+/// Counts the heartbeats in which a node has stayed behind this server. Its own server may have stopped applying.
+#[derive(Default)]
+struct Lag {
+    applied: u64,
+    beats: u32,
+}
+
+impl Lag {
+    const REPORT_EVERY_BEATS: u32 = 5;
+
+    /// Whether to report this server's revision to the node.
+    fn is_due(&mut self, applied: u64, revision: u64) -> bool {
+        let is_behind = std::mem::replace(&mut self.applied, applied) == applied && applied < revision;
+        self.beats = if is_behind { self.beats % Lag::REPORT_EVERY_BEATS + 1 } else { 0 };
+        self.beats == Lag::REPORT_EVERY_BEATS
     }
 }
 

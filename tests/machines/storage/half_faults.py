@@ -4,6 +4,8 @@ It yields the machines of which Skiff must take out one, and the words in which 
 """
 
 import contextlib
+import os
+import signal
 
 from harness.bench import wait_until
 
@@ -18,8 +20,13 @@ def hung_disk(victim, _other, _random):
 
 @contextlib.contextmanager
 def hung_disk_and_agent(victim, _other, _random):
-    with victim.paused(), victim.disk_hung():
-        yield [victim], "does not respond"
+    (agent,) = (pid for pid, words in victim.processes().items() if words[1:2] == ["agent"])
+    os.kill(agent, signal.SIGSTOP)
+    try:
+        with victim.paused(), victim.disk_hung():
+            yield [victim], "does not respond"
+    finally:
+        os.kill(agent, signal.SIGCONT)
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 //! Heartbeat stream to one server. Responses set the heartbeat interval, renew the fencing lease and request probes.
 
 use super::failures::StreamFailures;
+use super::stale::Lag;
 use super::{Link, RETRY};
 use parking_lot::Mutex;
 use skiff_client::grpc;
@@ -19,6 +20,8 @@ use tonic::transport::Channel;
 const BEAT_EVERY: Duration = Duration::from_millis(250);
 const BEAT_MIN_MS: u64 = 50;
 const BEAT_MAX_MS: u64 = 1000;
+/// About twice the time within which a server sends an idle node its revision, which also grows with the cluster.
+const STALE_AFTER_BEATS: u64 = 10;
 /// Maximum number of heartbeats awaiting a response.
 const MAX_PENDING_BEATS: usize = 64;
 /// Maximum number of probe results in one heartbeat.
@@ -67,7 +70,7 @@ impl Link {
         let every_ms = AtomicU64::new(BEAT_EVERY.as_millis() as u64);
         let sent = SendTimes::default();
         tokio::select! {
-            result = self.receive_responses(channel, beats, &every_ms, &sent, &report_reached, failures) => Ok(result?),
+            result = self.receive_responses((addr, channel), beats, &every_ms, &sent, &report_reached, failures) => Ok(result?),
             () = self.send_beats(sender, &certificate, &every_ms, &sent, reached) => Ok(()),
             _ = redial.changed() => Ok(()),
         }
@@ -75,7 +78,7 @@ impl Link {
 
     async fn receive_responses(
         &self,
-        channel: Channel,
+        (addr, channel): (&str, Channel),
         beats: mpsc::Receiver<pb::Beat>,
         every_ms: &AtomicU64,
         send_times: &SendTimes,
@@ -85,6 +88,7 @@ impl Link {
         let responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?;
         let cluster = skiff_client::cluster_id::ServerCluster::of(responses.metadata());
         let mut responses = responses.into_inner();
+        let mut lag = Lag::default();
         failures.clear();
 
         while let Some(response) = responses.message().await? {
@@ -97,6 +101,10 @@ impl Link {
                     lease.renew(sent_ms + LEASE_MS, response.revision, boottime_ms());
                 };
                 self.inner.lease.send_modify(renew);
+            }
+            if response.renewed == 0 && response.revision > 0 && self.is_own_cluster(&cluster) {
+                let patience = Duration::from_millis(every_ms.load(Ordering::Relaxed) * STALE_AFTER_BEATS);
+                self.note_revision(addr, response.revision, patience, &mut lag);
             }
             for node in response.probe {
                 tokio::spawn(self.clone().probe_and_report(node, reached.clone()));

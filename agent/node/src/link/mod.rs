@@ -13,6 +13,7 @@ mod indirect_probe;
 mod outage;
 mod outbox;
 mod split;
+mod stale;
 mod status;
 
 use super::machine::{Machine, NodeState};
@@ -62,6 +63,8 @@ struct Inner {
     issuer: watch::Sender<String>,
     /// Incremented to force reconnection, as when the connections' certificates are from a retiring CA.
     redial: watch::Sender<u64>,
+    /// Set to end the session, and open the next one with this server.
+    fresher_server: watch::Sender<String>,
     /// The addresses that the servers advertise.
     servers: watch::Sender<Vec<String>>,
     gateway: Arc<Gateway>,
@@ -136,6 +139,7 @@ impl Link {
             own: ReloadableCert::new(enrolled.own)?,
             issuer: watch::Sender::new(String::new()),
             redial: watch::Sender::new(0),
+            fresher_server: watch::Sender::default(),
             servers: watch::Sender::new(enrolled.servers),
             gateway: Arc::new(Gateway::new(enrolled.given)),
             current: Mutex::default(),
@@ -390,7 +394,11 @@ impl Link {
             let servers = self.addresses();
             let addr = &servers[server_index % servers.len()];
             let mut should_retry_server = false;
-            let result = self.session(addr).await;
+            let mut fresher = self.inner.fresher_server.subscribe();
+            let result = tokio::select! {
+                result = self.session(addr) => result,
+                changed = fresher.changed() => changed.map(|()| fresher.mark_changed()).map_err(Into::into),
+            };
             self.inner.has_session.store(false, Ordering::Relaxed);
 
             match result {
@@ -402,6 +410,10 @@ impl Link {
             // Servers may have joined during the session, and the next index could then be the same, dead server.
             server_index = self.addresses().iter().position(|server| server == addr).unwrap_or(server_index);
             server_index += usize::from(!should_retry_server);
+            if fresher.has_changed()? {
+                let position = self.addresses().iter().position(|server| *server == *fresher.borrow());
+                server_index = position.unwrap_or(server_index);
+            }
             tokio::time::sleep(RETRY).await;
         }
     }
