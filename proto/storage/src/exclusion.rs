@@ -75,7 +75,7 @@ impl Exclusion {
                 };
                 format!("the network between it and {peer} is broken; {node} was chosen since {choice}")
             }
-            Cause::Unresponsive => "its agent does not respond, and writes waited while the others worked".into(),
+            Cause::Unresponsive => "writes waited, and only its agent does not respond, as with a hung disk".into(),
             Cause::WrongClock { ahead_ms } => {
                 let direction = if *ahead_ms > 0 { "ahead" } else { "behind" };
                 format!("its clock is {:.1} s {direction}", ahead_ms.unsigned_abs() as f64 / 1000.0)

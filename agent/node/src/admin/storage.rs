@@ -19,6 +19,11 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
     let clock = async || respond(UNIX_EPOCH.elapsed().map(|now| now.as_secs_f64()).map_err(Into::into));
     let mark_down = async |storage: Storage, osd: Json<String>| respond(storage.mark_down_if_silent(&osd).await);
 
+    let avoid = async |storage: Storage, Json(address)| {
+        storage.avoid_monitor(address);
+        Json(())
+    };
+
     Router::new()
         .route("/storage/survey", post(survey))
         .route("/storage/clock", post(clock))
@@ -45,7 +50,7 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
             "/storage/withdraw",
             post(async |storage: Storage, node: Json<String>| respond(storage.withdraw(&node).await)),
         )
-        .route("/storage/avoid", post(async |storage: Storage, Json(address)| Json(storage.avoid_monitor(address))))
+        .route("/storage/avoid", post(avoid))
         .route("/storage/mark-down", post(mark_down))
         .route(
             "/storage/revoke",
