@@ -15,16 +15,14 @@ from connection import POOL, cluster, command, decode, encode
 
 IMAGE = os.environ.get("IMAGE", "")
 HAS_MANAGER = shutil.which("ceph-mgr") is not None
+# The election strategy under which the monitor with the best connections leads.
+CONNECTIVITY = 3
 
 
 def _repair(states: set[str], scrubber: dict[str, Any]) -> str:
     if states & {"scrubbing", "repair"} or scrubber.get("must_repair"):
         return "Pending"
     return "Failed" if "failed_repair" in states else "Idle"
-
-
-# The election strategy under which the monitor with the best connections leads.
-CONNECTIVITY = 3
 
 
 def _group(name: str) -> dict[str, Any]:

@@ -56,12 +56,8 @@ class Watchdog:
         for fields in map(str.split, mounts):
             if fields[4] == self.export:
                 os.mkdir(CONNECTIONS)
-                if (
-                    ctypes.CDLL(None, use_errno=True).mount(
-                        b"none", CONNECTIONS.encode(), b"fusectl", ctypes.c_ulong(0), None
-                    )
-                    != 0
-                ):
+                libc = ctypes.CDLL(None, use_errno=True)
+                if libc.mount(b"none", CONNECTIONS.encode(), b"fusectl", ctypes.c_ulong(0), None) != 0:
                     raise OSError(ctypes.get_errno(), "cannot mount fusectl")
                 self.abort = os.open(f"{CONNECTIONS}/{fields[2].split(':')[1]}/abort", os.O_WRONLY)
                 return
