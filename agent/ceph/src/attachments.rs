@@ -44,7 +44,7 @@ impl Attachment {
         format!("{PLUGIN}/volumes/{}", self.image)
     }
 
-    fn described(&self) -> MovedVolume {
+    pub fn described(&self) -> MovedVolume {
         self.volume.clone().unwrap_or_else(|| MovedVolume {
             name: self.image.clone(),
             directory: self.image.clone(),

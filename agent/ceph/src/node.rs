@@ -149,7 +149,9 @@ impl NodeStorage {
             started.extend(image.map(|image| (daemon.id.clone(), image)));
         }
 
+        let stall = self.faults.stall.lock().clone();
         Ok(NodeReport {
+            has_stalled_volumes: stall.is_some(),
             generation: spec.generation,
             address: Some(self.address),
             started,
@@ -157,6 +159,7 @@ impl NodeStorage {
             problem: outcome
                 .err()
                 .into_iter()
+                .chain(stall)
                 .chain(self.volume_problems())
                 .reduce(|all, next| all + ". Also, " + &next),
         })

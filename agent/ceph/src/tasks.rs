@@ -3,7 +3,7 @@
 use crate::decide::garbage::{self, Collection, Owners, Status};
 use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
-use crate::{csi, daemons};
+use crate::{csi, daemons, faults};
 use anyhow::Result;
 use futures_util::future::join_all;
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
@@ -26,8 +26,9 @@ impl NodeStorage {
         tasks.spawn("ceph-daemons", daemons::run);
         tasks.spawn("ceph-csi", csi::serve);
         tasks.spawn("ceph-attachments", check_attachments);
-        tasks.spawn("ceph-avoidance", crate::faults::avoid_monitors);
-        tasks.spawn("ceph-exclusion", crate::faults::follow_orders);
+        tasks.spawn("ceph-avoidance", faults::avoid_monitors);
+        tasks.spawn("ceph-exclusion", faults::follow_orders);
+        tasks.spawn("ceph-stalls", faults::watch_volumes);
         tasks.spawn("ceph-lease-observer", observe_leases);
         tasks.spawn("ceph-garbage", collect_garbage);
         tasks.spawn("ceph-trash", crate::trash::run);

@@ -15,6 +15,7 @@ pub fn problem(status: &Status, now: Timestamp) -> Option<Problem> {
     let is_full = status.used_bytes.saturating_mul(100).checked_div(status.capacity_bytes) >= Some(FULL_PERCENT);
     let (kind, severity) = match status.health {
         Health::Unavailable => (Kind::StorageUnavailable, Severity::Critical),
+        _ if status.has_stalled_volumes => (Kind::StorageUnavailable, Severity::Critical),
         Health::Degraded => (Kind::StorageDegraded, Severity::Warning),
         _ if !status.problems.is_empty() => (Kind::StorageDegraded, Severity::Warning),
         _ if is_full => (Kind::VolumeFull, Severity::Warning),
@@ -27,6 +28,9 @@ pub fn problem(status: &Status, now: Timestamp) -> Option<Problem> {
             format!("{} of {} are used", size(status.used_bytes), size(status.capacity_bytes)),
             "delete claims or snapshots, or run `skiff storage add`",
         ),
+        _ if let (Health::Healthy, Some(first)) = (status.health, status.problems.first()) => {
+            (first.clone(), "`skiff storage status` lists all its problems")
+        }
         _ => (status.summary.trim_end_matches('.').into(), "`skiff storage status` shows each machine"),
     };
     let problem = Problem::new(kind, subject(), severity, now, format!("replicated storage: {state}"), next_step);

@@ -38,6 +38,7 @@ pub fn describe(world: &World) -> Status {
         health,
         summary,
         is_unobserved: world.ceph.is_err(),
+        has_stalled_volumes: !stalled_nodes(world).is_empty(),
         copies: ceph.good_copies().min(COPIES),
         rebuilt_percent,
         capacity_bytes: ceph.capacity_bytes(spec),
@@ -56,6 +57,7 @@ pub fn describe(world: &World) -> Status {
 
 fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Health, String) {
     let copies = ceph.copies();
+    let stalled = stalled_nodes(world).join(" and ");
     let is_all_up = world.spec.daemons().all(|daemon| ceph.is_up(&daemon.id));
 
     match rebuilt_percent {
@@ -63,6 +65,9 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
         _ if world.ceph.is_err() => (Health::Unavailable, "Ceph does not respond, so volumes may be waiting.".into()),
         _ if !ceph.is_active() => {
             (Health::Unavailable, "Volumes are waiting, because some data has fewer than 2 copies online.".into())
+        }
+        _ if !stalled.is_empty() => {
+            (Health::Degraded, format!("Volumes on node {stalled} are waiting, although all data has {copies} copies."))
         }
         _ if let Some(nodes) = upkeep::damaged_machines(&world.spec, ceph) => {
             (Health::Degraded, format!("Volumes work, but a copy on node {nodes} is damaged."))
@@ -81,6 +86,11 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
         None if !is_all_up => (Health::Degraded, "All data has 3 copies, but a machine is not up.".into()),
         None => (Health::Healthy, "All data has 3 copies. Any one machine can be lost.".into()),
     }
+}
+
+fn stalled_nodes(world: &World) -> Vec<&str> {
+    let nodes = world.nodes.keys().map(String::as_str);
+    nodes.filter(|node| world.report(node).is_some_and(|report| report.has_stalled_volumes)).collect()
 }
 
 /// Ceph may not show yet that a machine is out.
@@ -155,6 +165,8 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
         };
         let next_step = if world.is_live(node) {
             "the machine runs, so check its disk, its network and its ceph pods in kube-system".into()
+        } else if !world.nodes.contains_key(node) {
+            format!("its Node was deleted, so have it join again, or run `skiff storage add NEW --replace {node}`")
         } else {
             format!("start the machine, or if it is gone, run `skiff storage add NEW --replace {node}`")
         };

@@ -65,7 +65,7 @@ impl Exclusion {
 
         let cause = match &self.cause {
             Cause::SlowCopy => "its disk or its OSD is hung or very slow".into(),
-            Cause::SlowMonitor => "its data directory's disk is hung or very slow".into(),
+            Cause::SlowMonitor => "it or its disk is hung or very slow".into(),
             Cause::CutOff { peers } => format!("the network between it and {} is broken", peers.join(" and ")),
             Cause::BrokenPath { peer, choice } => {
                 let choice = match choice {
@@ -87,8 +87,9 @@ impl Exclusion {
     pub fn next_step(&self) -> String {
         let node = &self.node;
         let repair = match &self.cause {
-            Cause::SlowCopy | Cause::SlowMonitor | Cause::Unresponsive => format!(
-                "check the disk of {node} with `dmesg`, or replace it with `skiff storage add {node} --replace {node}`"
+            Cause::SlowMonitor => format!("check the pod ceph-mon of {node}, and its disk with `dmesg`"),
+            Cause::SlowCopy | Cause::Unresponsive => format!(
+                "check the disk of {node} with `dmesg`, and replace a broken one with `skiff storage add {node} --replace {node}`"
             ),
             Cause::CutOff { .. } => format!("check the cables, the firewall and the MTU of {node}"),
             Cause::BrokenPath { peer, .. } => {

@@ -215,6 +215,8 @@ pub struct NodeReport {
     /// Whether the node has done all that its spec asks for.
     pub is_settled: bool,
     pub problem: Option<String>,
+    /// Whether one of its volumes completes no I/O. `problem` names it.
+    pub has_stalled_volumes: bool,
 }
 
 /// The response to a node's `POST /storage/survey`, whose body is a disk's path or null.

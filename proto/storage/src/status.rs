@@ -9,6 +9,8 @@ pub struct Status {
     pub summary: String,
     /// Ceph did not respond, so the state of a machine only shows whether it sends heartbeats.
     pub is_unobserved: bool,
+    /// A node's volumes complete no I/O, whatever the state of Ceph.
+    pub has_stalled_volumes: bool,
     /// The number of copies of the least protected data.
     pub copies: usize,
     pub rebuilt_percent: Option<u64>,

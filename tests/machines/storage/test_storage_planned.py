@@ -68,6 +68,34 @@ def test_a_drain_moves_two_deployments_that_share_a_volume(cluster):
     assert cluster.kubectl("exec", "deploy/worker", "--", "cat", "/scratch/kept").stdout == "kept\n"
 
 
+def test_a_dry_run_fails_like_the_drain(cluster):
+    wait_for_guards(cluster)
+    cluster.kubectl("cordon", "s2")
+
+    def is_rejected():
+        result = cluster.kubectl("drain", "s3", "--dry-run=server", "--timeout=2s", check=False)
+        return "Node s3 must stay online: node s2" in result.stderr
+
+    wait_until("the dry run fails", is_rejected)
+
+
+def test_a_node_that_does_not_reach_one_copy_is_a_critical_problem(cluster):
+    writer = Writer(cluster, "remote", prefer="a1")
+    assert writer.pod()["spec"]["nodeName"] == "a1"
+
+    def evidence():
+        problems = cluster.get("/skiff/health")["problems"]
+        return [one["evidence"] for one in problems if one["kind"] == "StorageUnavailable"]
+
+    with cluster["a1"].dropping(f"ip daddr != {cluster['s1'].address} tcp dport 6800-6815"):
+        ((line, *_),) = wait_until("the stall is a problem", evidence, 90, pause=1)
+        assert line.startswith("node a1: reads or writes of default/remote do not complete")
+        assert "of s2 and s3" in line
+
+    writer.wait_for_writes()
+    wait_until("the problem ends", lambda: not evidence())
+
+
 def test_only_one_of_two_drains_proceeds(cluster):
     wait_for_guards(cluster)
     with ThreadPoolExecutor() as pool:

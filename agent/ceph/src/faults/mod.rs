@@ -8,8 +8,10 @@ mod exclusion;
 mod measure;
 mod path;
 mod pending;
+mod stalls;
 mod state;
 
 pub(crate) use avoidance::avoid_monitors;
 pub(crate) use exclusion::follow_orders;
+pub(crate) use stalls::watch_volumes;
 pub(crate) use state::FaultState;

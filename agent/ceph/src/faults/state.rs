@@ -1,6 +1,7 @@
 //! What the agent remembers between the leader's requests.
 
 use super::pending::Pending;
+use parking_lot::Mutex;
 use skiff_storage::exclusion::Scope;
 use skiff_storage::measured::Measurement;
 use std::net::IpAddr;
@@ -16,6 +17,8 @@ pub(crate) struct FaultState {
     pub(super) monitor: Pending<Option<Reading>>,
     pub(super) orders: watch::Sender<Order>,
     pub(super) avoided_monitor: watch::Sender<Option<IpAddr>>,
+    /// The message about this node's stalled volumes, if it has any.
+    pub(crate) stall: Mutex<Option<String>>,
 }
 
 /// What a running daemon has reported.

@@ -13,6 +13,7 @@ use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_storage::observed::CephState;
 use skiff_storage::spec::{Phase, Spec};
+use skiff_storage::status::{Health, Status};
 use skiff_storage_controller::drain::Maintenance;
 use skiff_types::meta;
 use skiff_types::replicated::DRIVER;
@@ -27,6 +28,7 @@ const APP: &str = "ceph-drain-guard";
 /// The annotation of the CSIDriver that stores [`Maintenance::turn`].
 const TURN: &str = "skiff.dev/drained-machine";
 const CORDONED_INTERVAL: Duration = Duration::from_secs(3);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(15);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,9 +40,20 @@ pub async fn run(leader: Leader) -> TaskResult {
 
     loop {
         let mut changes = leader.leading.changes.subscribe();
-        let pause = tasks::report(round(server, &client).await).unwrap_or(CORDONED_INTERVAL);
-        timeout(pause, wait_for_input(server, &mut changes)).await.unwrap_or_default();
+        let is_unhealthy = lacks_copies(server.storage.borrow().as_ref());
+        let pause = tasks::report(round(server, &client, is_unhealthy).await).unwrap_or(CORDONED_INTERVAL);
+        let mut statuses = server.storage.subscribe();
+
+        tokio::select! {
+            () = wait_for_input(server, &mut changes) => {}
+            _ = statuses.wait_for(|status| lacks_copies(status.as_ref()) != is_unhealthy) => {}
+            () = tokio::time::sleep(pause) => {}
+        }
     }
+}
+
+fn lacks_copies(status: Option<&Status>) -> bool {
+    status.is_some_and(|status| status.health != Health::Healthy)
 }
 
 async fn wait_for_input(server: &ServerState, changes: &mut Receiver<Changes>) {
@@ -54,7 +67,7 @@ async fn wait_for_input(server: &ServerState, changes: &mut Receiver<Changes>) {
 }
 
 /// Returns the pause before the next round. The garbage collector deletes the guards with the CSIDriver.
-async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
+async fn round(server: &ServerState, client: &Client, is_unhealthy: bool) -> Result<Duration> {
     if server.view.read().storage_machines().is_empty() {
         return Ok(IDLE_INTERVAL);
     }
@@ -66,7 +79,8 @@ async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
     };
 
     let last_turn = meta::annotation(&driver, TURN).map(String::from);
-    let maintenance = if cordoned(&server.view.read(), &spec).is_empty() {
+    let is_any_cordoned = !cordoned(&server.view.read(), &spec).is_empty();
+    let maintenance = if !is_any_cordoned && !is_unhealthy {
         None
     } else {
         Some(Maintenance { last_turn: last_turn.clone(), ..observe(server, spec.clone()).await })
@@ -81,15 +95,21 @@ async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
 
     let nodes = machine_names(&server.view.read(), &spec);
     let wanted = nodes.iter().filter_map(|node| {
-        let reason = match maintenance.as_ref().filter(|maintenance| maintenance.cordoned.contains(node)) {
-            Some(maintenance) => maintenance.objection(node)?.to_string(),
+        let reason = match &maintenance {
+            Some(maintenance) if maintenance.cordoned.contains(node) => maintenance.objection(node)?.to_string(),
+            // A dry run cordons nothing.
+            Some(maintenance) => maintenance.objection(node).map(|objection| objection.to_string()).unwrap_or_default(),
             None => String::new(),
         };
         Some(guard(&driver, &spec, node, &reason))
     });
     sync_guards(client, wanted.collect()).await?;
 
-    Ok(if maintenance.is_some() { CORDONED_INTERVAL } else { IDLE_INTERVAL })
+    Ok(match (is_any_cordoned, is_unhealthy) {
+        (true, _) => CORDONED_INTERVAL,
+        (false, true) => UNHEALTHY_INTERVAL,
+        (false, false) => IDLE_INTERVAL,
+    })
 }
 
 /// Collects what the decision needs, from Ceph and the machines themselves.

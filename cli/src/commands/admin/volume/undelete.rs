@@ -42,7 +42,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     entries.retain(|(_, entry)| options.id.as_ref().map_or(entry.reason == TrashEntry::DELETED, |id| *id == entry.id));
     let (node, entry) = match &entries[..] {
         [single] => single,
-        [] => bail!("the trash has no such copy of {deleted}; see `skiff volume ls --trash` and `skiff backup list`"),
+        [] => bail!(
+            "the trash has no such copy of {deleted}; see `skiff volume ls --trash` and `skiff backup list`, and pass \
+             --id for the copy from a move, a restore or a repair"
+        ),
         _ => bail!(
             "the trash has several copies of {deleted}; choose one with --id:\n{}",
             ls::trash_table(&entries).trim_end()
