@@ -41,7 +41,9 @@ pub fn is_being_fenced(view: &View, node: &Node) -> bool {
 
     let is_leaving = |pod: &Pod| {
         let can_be_fenced = pod.lease == Lease::Armed || &*pod.phase == "Pending";
-        pod.is_deleting() && !pod.is_finished() && can_be_fenced && view.uses_replicated(pod)
+        // A pod whose containers were killed is finished, but its node may be unable to remove it.
+        let is_moved = pod.is_finished() && pod.deletion_grace_seconds == Some(0);
+        pod.is_deleting() && !is_moved && can_be_fenced && view.uses_replicated(pod)
     };
     view.pods_on(name(node)).any(|(_, pod)| is_leaving(pod))
         || view.volume_attachments.values().any(|attachment| is_left_behind(view, attachment, name(node)))
@@ -71,6 +73,10 @@ mod tests {
 
     /// Whether the database on node `n` is deleted, and whether that node is being fenced.
     fn outcome(mark: Option<&str>, patch: Value) -> (bool, bool) {
+        outcome_with(mark, patch, "n")
+    }
+
+    fn outcome_with(mark: Option<&str>, patch: Value, attached_to: &str) -> (bool, bool) {
         let node = json!({"metadata": {"annotations": {TTL: "0"}}, "spec": {"podCIDR": "10.42.0.0/24"}});
         let mut nodes = ["n", "x"].map(|name| object("v1", "Node", name, node.clone()));
         if let Some(mark) = mark {
@@ -89,12 +95,22 @@ mod tests {
         merge(&mut pod, patch);
 
         let attachment =
-            json!({"spec": {"attacher": DRIVER, "nodeName": "n", "source": {"persistentVolumeName": "pv"}}});
+            json!({"spec": {"attacher": DRIVER, "nodeName": attached_to, "source": {"persistentVolumeName": "pv"}}});
         let attachment = object("storage.k8s.io/v1", "VolumeAttachment", "a", attachment);
 
         let world = World::of(nodes.into_iter().chain([claim, volume, attachment, pod]));
         let is_deleted = world.lines(&world.plan(&Nodes, "n")).iter().any(|line| line.starts_with("delete pods"));
         (is_deleted, is_being_fenced(&world.view, world.view.nodes.get(&Key::new("", "n")).unwrap()))
+    }
+
+    #[test]
+    fn a_killed_pod_is_fenced_until_its_object_is_gone() {
+        let killed = |grace: i64| {
+            json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z", "deletionGracePeriodSeconds": grace},
+                "status": {"phase": "Failed"}})
+        };
+        assert_eq!(outcome_with(Some("true"), killed(30), "x"), (false, true));
+        assert_eq!(outcome_with(Some("true"), killed(0), "x"), (false, false), "only a finalizer holds it");
     }
 
     #[test]
