@@ -8,6 +8,8 @@ starts except the journal.
 
 import os
 import shlex
+import signal
+import threading
 from pathlib import Path
 
 from harness.bench import BINARY, ENVIRONMENT, KUBECTL, LONG_FAILURE_TIMEOUTS, ROOT, Machine, wait_until
@@ -43,7 +45,8 @@ def overlay_layers(directory):
 class SystemdMachine(Machine):
     """`skiff` runs the binary under test from where it was built, and `sh` finds an installed one.
 
-    The repository, the bench's directory and kubectl are readable at their usual paths.
+    The repository, the bench's directory and kubectl are readable at their usual paths. After a reboot from inside, the
+    machine boots again with a new boot ID, unless `returns_from_reboot` is false. `boots` counts its boots.
     """
 
     # With the parent-death signal, the machine cannot outlive the tests.
@@ -51,6 +54,9 @@ class SystemdMachine(Machine):
 
     def __init__(self, bench, name, octet):
         super().__init__(bench, name, octet)
+        self.boots = 0
+        self.returns_from_reboot = True
+        self._power = threading.RLock()
         self.root = root = self.dir / "root"
         for directory in DIRECTORIES.split():
             (root / directory).mkdir(parents=True, exist_ok=True)
@@ -102,11 +108,36 @@ class SystemdMachine(Machine):
         return "\n".join(script)
 
     def boot(self):
+        self._start()
+        threading.Thread(target=self._follow_reboots, daemon=True).start()
+        return self
+
+    def _follow_reboots(self):
+        """reboot(2) in a PID namespace only kills its first process, with SIGHUP.
+
+        The parent-death signal comes when the starting thread ends, so this one lasts as long as the boots it starts.
+        """
+        init = self._init
+        while init.wait() == -signal.SIGHUP:
+            with self._power:
+                if self.pid is None or self._init is not init:
+                    return
+                self.power_off()
+                if not self.returns_from_reboot:
+                    return
+                self._start()
+                init = self._init
+
+    def power_off(self):
+        with self._power:
+            super().power_off()
+
+    def _start(self):
         super().boot()
+        self.boots += 1
         self._init.stdin.write(b"\n")
         self._init.stdin.flush()
         wait_until(f"{self.name} boots", lambda: self.sh("systemctl is-active multi-user.target systemd-journald"))
-        return self
 
     def _inside(self, *command):
         return super()._inside("env", "-i", f"PATH={PATH}", "HOME=/root", *command)
