@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Images and standalone containers", &["build", "builder", "image", "container", "run", "ps", "stop", "rm"]),
     ("Troubleshooting", &["status", "doctor", "alerts", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
-    ("Cluster administration", &["upgrade", "member", "drain", "rebalance", "gateway"]),
+    ("Cluster administration", &["upgrade", "reboot", "member", "drain", "uncordon", "rebalance", "gateway"]),
     ("Data", &["volume", "storage", "backup", "recover", "start-empty"]),
     ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
     ("Other", &["store", "completion", "version", "help"]),

@@ -4,7 +4,7 @@ use clap::{Arg, ArgAction, Command};
 use std::ffi::OsString;
 
 /// kubectl's commands that Skiff lacks, each with the nearest of Skiff's own.
-const KUBECTL_VERBS: [(&str, &str); 29] = [
+const KUBECTL_VERBS: [(&str, &str); 28] = [
     ("annotate", ""),
     ("api-resources", ""),
     ("api-versions", ""),
@@ -32,7 +32,6 @@ const KUBECTL_VERBS: [(&str, &str); 29] = [
     ("set", "skiff apply -f FILE"),
     ("taint", ""),
     ("top", "skiff dashboard"),
-    ("uncordon", ""),
     ("wait", "skiff apply --wait"),
 ];
 /// Listings that cover all namespaces unless one is named, or whose items have none.

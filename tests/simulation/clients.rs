@@ -38,7 +38,8 @@ pub async fn act(world: &mut World) {
         62..67 => ("cordons", cordon(world).await),
         67..72 => ("taints", taint(world).await),
         72..77 => ("deletes a pod", delete_pod(world).await),
-        77..82 => ("evicts pods", evict(world).await),
+        77..80 => ("evicts pods", evict(world).await),
+        80..82 => ("begins a drain", begin_drain(world).await),
         82..88 => ("hangs a map on the deployment", create_dependent(world, namespace, name).await),
         88..91 => ("creates the budget", budget(world, namespace, name).await),
         91..93 => {
@@ -195,6 +196,21 @@ pub async fn delete_pod(world: &mut World) -> Result<(), Status> {
     let Some(key) = some_pod(world) else { return Ok(()) };
     world.checks.deletes(&key);
     world.admin.delete(&kind("", "pods"), &key.namespace, &key.name, &Default::default()).await.map(drop)
+}
+
+/// Cordons the node of a pod and evicts the pod once, which asks it to move.
+async fn begin_drain(world: &mut World) -> Result<(), Status> {
+    let Some(key) = some_pod(world) else { return Ok(()) };
+    let Some(pod) = world.truth.pods.get(&key).cloned() else { return Ok(()) };
+    let Some(node) = pod.node.as_deref() else { return Ok(()) };
+    patch(world, "", "nodes", &Key::new("", node), json!({"spec": {"unschedulable": true}})).await?;
+
+    world.checks.deletes(&key);
+    world.admin.evict(&key.namespace, &key.name, &DeleteOptions::default()).await?;
+    if pod.is_ready() && is_active(&pod) {
+        world.checks.evicted(&key, app(&pod));
+    }
+    Ok(())
 }
 
 /// Evicts a pod, or all pods of its app in turn, as a drain does.

@@ -92,7 +92,13 @@ impl NodeState {
         let common = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
         let common =
             common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
-        common.chain(self.ingress.clone()).chain(self.reachability.clone()).collect()
+        let shutting_down = self.is_shutting_down.then(|| Condition {
+            kind: skiff_types::pod_moves::SHUTTING_DOWN,
+            status: true,
+            reason: "Shutdown",
+            message: "the node's replicas run until their spares serve".into(),
+        });
+        common.chain(self.ingress.clone()).chain(self.reachability.clone()).chain(shutting_down).collect()
     }
 }
 

@@ -43,7 +43,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("mirrors", _) => "endpointslicemirroring-controller",
         ("nodes" | "subnets", _) => "node-controller",
         // Upstream has no such controller, and its node controller may not annotate pods.
-        ("fencing", _) => "statefulset-controller",
+        ("fencing" | "moves", _) => "statefulset-controller",
         ("balancers", _) => "service-controller",
         // Upstream has no built-in ingress controller.
         ("ingresses" | "gateways" | "networkpolicies", _) => "ingress-controller",

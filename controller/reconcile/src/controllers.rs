@@ -16,6 +16,7 @@ pub const CONTROLLERS: &[&dyn Controller] = &[
     &endpoints::Mirrors,
     &replicaset::ReplicaSets,
     &replicaset::ReplicationControllers,
+    &crate::moves::Moves,
     &deployment::Deployments,
     &statefulset::StatefulSets,
     &daemonset::DaemonSets,

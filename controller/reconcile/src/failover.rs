@@ -159,7 +159,7 @@ fn tolerates_forever(pod: &Pod, effect: &str) -> bool {
 
 /// Whether a node other than the pod's own matches its selectors and tolerations. Capacity and node condition taints
 /// are ignored, because they change too often to drive fencing leases.
-fn could_move_to(pod: &Pod, node: &Node) -> bool {
+pub(crate) fn could_move_to(pod: &Pod, node: &Node) -> bool {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let no_labels = Labels::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);

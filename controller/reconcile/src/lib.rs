@@ -15,6 +15,7 @@
 //! | `autoscaler` | HPA scaling |
 //! | `endpoints` | EndpointSlices and Endpoints of Services |
 //! | `nodes` | conditions and taints of unreachable nodes, and pod failover |
+//! | `moves` | moves at a shutdown, and the turns of drained pods that get no spare |
 //! | `subnets` | pod CIDR allocation |
 //! | `garbage` | garbage collection by owner reference |
 //! | `namespaces` | deletes the content of terminating namespaces |
@@ -70,6 +71,7 @@ pub mod failover;
 mod garbage;
 mod job;
 mod liveness;
+pub mod moves;
 mod namespaces;
 mod network_policies;
 mod nodes;

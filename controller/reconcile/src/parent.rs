@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use skiff_json::{Value, json};
 use skiff_types::fencing::{SPARE_FOR, runs_once};
 use skiff_types::original;
+use skiff_types::pod_moves::MOVE;
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -144,7 +145,7 @@ impl<'a> Parent<'a> {
         let mut meta = template.metadata.clone().unwrap_or_default();
         // A template copied from a replacement pod must not make all its pods count as one replica, or run its images.
         if let Some(annotations) = &mut meta.annotations {
-            for key in [SPARE_FOR, original::IMAGES, original::ARCHITECTURE, original::REPLACES] {
+            for key in [SPARE_FOR, MOVE, original::IMAGES, original::ARCHITECTURE, original::REPLACES] {
                 annotations.remove(key);
             }
         }

@@ -5,6 +5,7 @@
 
 use crate::action::{Action, Context, Plan, value};
 use crate::failover::{Policy, policy};
+use crate::moves::{may_run_twice, request};
 use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
@@ -13,6 +14,7 @@ use skiff_json::{Value, json};
 use skiff_objects::quota::{self, Usage};
 use skiff_objects::served::ServedKind;
 use skiff_types::fencing::Failover;
+use skiff_types::pod_moves::Cause;
 use skiff_types::quantity::{Format, Quantity};
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
@@ -126,6 +128,7 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
     };
 
     let mut sum = Usage::new();
+    let mut leaving = Usage::new();
     let mut kinds = BTreeMap::new();
     let mut templates = BTreeMap::new();
     for identity in view.identities_in(stored_quota.metadata.namespace.as_deref().unwrap_or_default()) {
@@ -147,16 +150,38 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
             None => &amounts(kind, &quota_fields(view, identity)),
         };
 
-        for (name, amount) in used {
-            match sum.get_mut(name) {
-                Some(sum) => *sum = *sum + *amount,
-                None => {
-                    sum.insert(name.clone(), *amount);
-                }
-            }
+        add(&mut sum, used);
+        if pod.is_some_and(|pod| makes_way(view, pod)) {
+            add(&mut leaving, used);
+        }
+    }
+
+    // A tenant can write the request to move, so the discount is at most the quota itself.
+    for (name, amount) in leaving {
+        let limit = hard.and_then(|hard| Quantity::parse(&hard.get(&name)?.0).ok());
+        if let Some((sum, limit)) = sum.get_mut(&name).zip(limit) {
+            *sum = *sum - if amount > limit { limit } else { amount };
         }
     }
     sum
+}
+
+fn add(sum: &mut Usage, used: &Usage) {
+    for (name, amount) in used {
+        match sum.get_mut(name) {
+            Some(sum) => *sum = *sum + *amount,
+            None => {
+                sum.insert(name.clone(), *amount);
+            }
+        }
+    }
+}
+
+/// Whether the pod leaves its share to a spare, because its node is drained or shuts down.
+fn makes_way(view: &View, pod: &Pod) -> bool {
+    request::current(view, pod).is_some_and(|request| request.cause != Cause::Rebalance)
+        && !pod.is_finished()
+        && may_run_twice(view, pod)
 }
 
 #[cfg(test)]

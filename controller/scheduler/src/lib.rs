@@ -58,7 +58,9 @@ mod preempt;
 mod queue;
 mod reserve;
 mod score;
+mod spread;
 mod state;
+mod stranded;
 mod storage;
 mod topology;
 mod topology_rules;
@@ -68,6 +70,8 @@ pub use devices::ClaimWrite;
 pub use explain::{NodeEvaluation, Obstacle, without_preemption};
 pub use score::Score;
 use skiff_view::{Change, Key, View};
+pub use spread::{SpreadMove, spread};
+pub use stranded::stranded;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 

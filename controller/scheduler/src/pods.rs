@@ -178,7 +178,7 @@ impl Scheduler {
         self.state.set_namespace(&key.name, labels);
     }
 
-    fn sync_pod(&mut self, key: &Key, facts: Option<PodFacts>) {
+    pub(crate) fn sync_pod(&mut self, key: &Key, facts: Option<PodFacts>) {
         let old = self.by_key.get(key).copied();
         let same_pod = old.filter(|id| facts.as_ref().is_some_and(|facts| facts.uid == self.pods[*id].uid));
         if same_pod.is_none()

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
 use skiff_types::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
+use skiff_types::pod_moves::{MOVE, Move};
 use skiff_types::quantity::Quantity;
 use skiff_types::read::Decode;
 use skiff_types::suspicion::SUSPECTED;
@@ -74,8 +75,10 @@ pub struct Pod {
     /// The annotation `skiff.dev/failover`.
     pub failover: Option<Arc<str>>,
     pub lease: Lease,
-    /// The UID of the pod on a lost node that this pod replaces.
+    /// The UID of the pod that this pod replaces, which is on a lost node or moves.
     pub spare_for: Option<Box<str>>,
+    /// The request to leave its node.
+    pub moving: Option<Box<Move>>,
     /// The UID of the fenced pod that this pod replaces.
     pub replaces: Option<Box<str>>,
     /// The images that its replacement must run, as the value of [`original::IMAGES`].
@@ -316,6 +319,7 @@ impl Row for Pod {
             failover: metadata.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
             lease: status.lease(metadata.annotations.get(LEASE)),
             spare_for,
+            moving: metadata.annotations.get(MOVE).and_then(|text| Move::parse(text)).map(Box::new),
             replaces: metadata.annotations.get(original::REPLACES).map(|uid| uid.as_str().into()),
             images: status.images(metadata.annotations.get(original::IMAGES)).map(|text| shared.strings.intern(text)),
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),

@@ -21,6 +21,7 @@ pub mod node_labels;
 pub mod original;
 pub mod planted;
 pub mod plural;
+pub mod pod_moves;
 pub mod quantity;
 pub mod read;
 pub mod replicated;

@@ -1,10 +1,11 @@
 //! Simulation invariants for PodDisruptionBudgets, ResourceQuotas and unique address allocation.
 
 use super::accessors::{app, is_active};
-use super::{ADDRESSES, BUDGET, PLAN_MS, QUOTA, Violation};
+use super::{ADDRESSES, BUDGET, HANDOVER, PLAN_MS, QUOTA, Violation};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use skiff_types::pod_moves::Stage;
 use skiff_view::{Change, Key, Pod, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct Limits {
@@ -14,8 +15,10 @@ pub struct Limits {
     pub evicted: Vec<(Key, String)>,
     /// By namespace and app: when a ready pod was last lost for another reason.
     disturbed_ms: BTreeMap<(String, String), i64>,
-    /// By UID: when a pod was last suspected.
+    /// By UID: when a pod was last suspected or moving.
     suspected_ms: BTreeMap<String, i64>,
+    /// The replicas that have had a ready spare.
+    spared: BTreeSet<String>,
     /// When each quota took effect.
     quotas_ms: BTreeMap<Key, i64>,
 }
@@ -35,8 +38,15 @@ impl Limits {
         {
             self.disturbed_ms.insert((key.namespace.clone(), app(old).to_owned()), now_ms);
         }
-        if let Some(old) = old.filter(|pod| pod.is_suspected) {
+        if let Some(old) = old.filter(|pod| pod.is_suspected || pod.moving.is_some()) {
             self.suspected_ms.insert(old.identity.uid.clone(), now_ms);
+        }
+        if let Some(new) = new {
+            self.spared.extend(new.spare_for.as_deref().filter(|_| new.is_ready()).map(String::from));
+            let is_replaced = new.moving.as_ref().is_some_and(|request| request.stage == Stage::Replaced);
+            if is_replaced && !self.spared.contains(new.replica_id()) {
+                return Err(Violation::new(HANDOVER, format!("{key} has had no ready spare")));
+            }
         }
         match old {
             None => self.quota(after, key, now_ms),
@@ -46,11 +56,13 @@ impl Limits {
 
     /// Checks that a new pod was within quota.
     fn quota(&mut self, view: &View, pod: &Key, now_ms: i64) -> Result<(), Violation> {
-        // A suspected pod leaves its share to its spare, and one that is stuck terminating to its replacement.
+        // A suspected or moving pod leaves its share to its spare, and one that is stuck terminating to its replacement.
         let created = view.pods.get(pod).and_then(|pod| pod.created);
         let is_overdue = |pod: &Pod| pod.deleted.is_some() && pod.deleted <= created;
         let is_released = |pod: &Pod| {
-            pod.is_suspected || self.suspected_ms.get(&pod.identity.uid).is_some_and(|at| !self.is_known(*at, now_ms))
+            pod.is_suspected
+                || pod.moving.is_some()
+                || self.suspected_ms.get(&pod.identity.uid).is_some_and(|at| !self.is_known(*at, now_ms))
         };
         let count = view
             .pods

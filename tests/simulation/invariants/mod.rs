@@ -36,6 +36,7 @@ pub const SURGE: &str = "maxSurge is never exceeded";
 pub const UNAVAILABLE: &str = "maxUnavailable is never exceeded during a rollout";
 pub const RECREATE: &str = "Recreate starts after the old pods are deleted";
 pub const READY_LAST: &str = "a ReplicaSet deletes ready pods last";
+pub const HANDOVER: &str = "a moving pod counts as replaced only after its spare was ready";
 pub const SURPLUS: &str = "a ReplicaSet never exceeds its desired replicas";
 pub const REPLICAS: &str = "the pod count matches the desired replicas";
 pub const REVISIONS: &str = "the newest revision is active and old ones are pruned";

@@ -6,6 +6,7 @@ pub(crate) mod manager;
 pub(crate) mod mirror;
 pub(crate) mod peers;
 pub mod shutdown;
+mod spares;
 pub(crate) mod statics;
 pub(crate) mod storage;
 pub(crate) mod streams;

@@ -31,7 +31,7 @@ pub struct ShutdownArgs {
     /// Data directory of the agent or server
     #[arg(long, default_value = "/var/lib/skiff")]
     data_dir: PathBuf,
-    /// Maximum grace period for ordinary pods
+    /// Maximum grace period for ordinary pods, and maximum wait for their spares beforehand (at most 120)
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     grace_period: u64,
     /// Maximum grace period for critical and static pods, which are terminated last
@@ -125,6 +125,7 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
     let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
     link.change_state(|state| state.is_shutting_down = true);
+    super::spares::wait(link, periods[0]).await;
     let remaining_pods = terminate_pods(pods, agent, periods).await;
 
     let mut tables = link.tables();

@@ -6,21 +6,26 @@ use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{KubeconfigArgs, print_text, storage};
 use crate::polling::Poller;
 use crate::progress::ProgressArgs;
-use anyhow::{Context as _, ensure};
-use skiff_apiserver::DRAIN_GUARD;
+use anyhow::{Context as _, bail, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use skiff_apiserver::{DRAIN_GUARD, REPLACEMENT_PENDING};
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
+use skiff_reconcile::moves::{Drain, Immovable, Note};
 use skiff_storage::request::Request;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
-use skiff_view::Key;
+use skiff_types::pod_moves::is_cordoned;
+use skiff_view::{Identity, Key};
 use std::process::ExitCode;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const EVICTIONS_AT_ONCE: usize = 16;
+/// The longest time in which no pod leaves the node.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Cordon a node and move its pods away, except those of DaemonSets; `kubectl uncordon` takes it back into use
+/// Cordon a node, move its pods away except those of DaemonSets, and wait until their replacements serve
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// The node to empty
@@ -60,7 +65,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         plan.submit(&api, true).await?;
         print_text(&plan.to_string())?;
     }
-    for (pod, _) in pods.iter().filter(|(pod, _)| !plans.iter().any(|plan| plan.group.pods.contains(pod))) {
+    for pod in pods.iter().filter(|pod| !plans.iter().any(|plan| plan.group.pods.contains(pod))) {
         print_text(&format!("evict the pod {pod}\n"))?;
     }
     if options.dry_run {
@@ -76,18 +81,21 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let cordon = json!({"spec": {"unschedulable": true}});
     api.patch(&format!("/api/v1/nodes/{node}"), "application/merge-patch+json", &cordon).await?;
     let drained = evict_all(&api, &options).await;
-    drained.with_context(|| {
+    let unplaced = drained.with_context(|| {
         format!(
-            "node {node} stays cordoned, so no pod starts there; repeat the command, or run `kubectl uncordon {node}`"
+            "node {node} stays cordoned, so no pod starts there; repeat the command, or run `skiff uncordon {node}`"
         )
     })?;
 
+    for note in unplaced.with_context(|| format!("the drain is called off, because node {node} was uncordoned"))? {
+        eprintln!("warning: {note}");
+    }
     print_text(&format!("node {node} is drained\n"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// The pods that must leave the node, including terminating ones. Fails if one of them would lose something.
-fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<(Key, Value)>> {
+fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<Key>> {
     let mut pods = Vec::new();
 
     for (key, pod) in cluster.view.pods_on(&options.node).filter(|(_, pod)| !pod.is_finished()) {
@@ -108,10 +116,10 @@ fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<(Key, Va
                 "the pod {key} would lose an emptyDir or ephemeral volume; add --delete-emptydir-data"
             );
         }
-        pods.push((key.clone(), object.clone()));
+        pods.push(key.clone());
     }
 
-    pods.sort_by(|a, b| a.0.cmp(&b.0));
+    pods.sort();
     Ok(pods)
 }
 
@@ -151,47 +159,67 @@ async fn plan_moves(planner: &mut Planner<'_>, options: &Options) -> anyhow::Res
     Ok(plans)
 }
 
-async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<()> {
-    let step = options.progress.step("evicting pods");
-    let poller = Poller::new(POLL_INTERVAL, EVICTION_TIMEOUT);
-    loop {
-        let cluster = WhatIf::load(api).await?;
-        ensure!(groups_on(&cluster, &options.node).is_empty(), "the node has gained a volume meanwhile");
+/// Returns the pods whose replacements have nowhere to run, or `None` if the node is uncordoned meanwhile.
+async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<Option<Vec<Note>>> {
+    let progress = options.progress.step("moving pods");
+    let mut drain = Drain::new(&options.node, Immovable::Evict);
+    let mut poller = Poller::new(POLL_INTERVAL, EVICTION_TIMEOUT);
+    let mut fewest_pods = usize::MAX;
 
-        let mut waiting = None;
-        for (key, pod) in evictable(&cluster, options)? {
-            waiting = Some(format!("the pod {key} {}", evict(api, &key, &pod).await?));
+    loop {
+        let cluster = WhatIf::load_with_workloads(api).await?;
+        let node = cluster.view.nodes.get(&Key::new("", &options.node));
+        ensure!(groups_on(&cluster, &options.node).is_empty(), "the node has gained a volume meanwhile");
+        if node.is_some_and(|node| !is_cordoned(node)) {
+            return Ok(None);
         }
+
+        let remaining = evictable(&cluster, options)?.len();
+        if remaining < fewest_pods {
+            fewest_pods = remaining;
+            poller = Poller::new(POLL_INTERVAL, EVICTION_TIMEOUT);
+        }
+
+        let step = drain.step(&cluster.view, jiff::Timestamp::now());
+        let evictions = futures_util::stream::iter(&step.evict).map(|pod| evict(api, &pod.identity));
+        let mut waiting: Vec<String> = evictions.buffered(EVICTIONS_AT_ONCE).try_collect().await?;
+        waiting.extend(step.waiting.iter().map(Note::to_string));
+        if waiting.is_empty() && !step.blocked.is_empty() {
+            let notes: Vec<_> = step.blocked.iter().map(Note::to_string).collect();
+            bail!("{}. Fix that, or delete a pod that may stop with `skiff delete pod NAME`", notes.join("; "));
+        }
+
         // Another drain may have started since the first check.
-        for (key, _) in cluster.view.pods_on(&options.node) {
-            let pod = cluster.object(key)?;
-            if let Some(reason) = guard_reason(pod) {
-                evict(api, key, pod).await?;
-                waiting = Some(format!("replicated storage has not released the node: {reason}"));
+        for (key, pod) in cluster.view.pods_on(&options.node) {
+            if let Some(reason) = guard_reason(cluster.object(key)?) {
+                evict(api, &pod.identity).await?;
+                waiting.insert(0, format!("replicated storage has not released the node: {reason}"));
             }
         }
-        let Some(waiting) = waiting else { return Ok(()) };
+        let Some(waiting) = waiting.into_iter().next() else { return Ok(Some(step.unplaced)) };
 
         ensure!(!poller.has_expired(), "{waiting}");
-        step.set_message(waiting);
+        progress.set_message(waiting);
         poller.pause().await;
     }
 }
 
 /// Returns the pod's state, for the progress line.
-async fn evict(api: &Api, key: &Key, pod: &Value) -> anyhow::Result<&'static str> {
-    if pod["metadata"]["deletionTimestamp"].is_null() {
-        let path = format!("/api/v1/namespaces/{}/pods/{}/eviction", key.namespace, key.name);
-        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": key.name},
-            "deleteOptions": {"preconditions": {"uid": meta::uid(pod)}}});
+async fn evict(api: &Api, Identity { key, uid, .. }: &Identity) -> anyhow::Result<String> {
+    let path = format!("/api/v1/namespaces/{}/pods/{}/eviction", key.namespace, key.name);
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": key.name},
+        "deleteOptions": {"preconditions": {"uid": uid}}});
 
-        if let Err(error) = api.post(&path, &eviction).await {
-            match error.downcast_ref::<ApiError>().map(|error| error.code) {
-                Some(429) => return Ok("waits for its PodDisruptionBudget"),
-                Some(404 | 409) => {}
-                _ => return Err(error.context(format!("evicting the pod {key}"))),
-            }
+    let Err(error) = api.post(&path, &eviction).await else { return Ok(format!("the pod {key} is terminating")) };
+    match error.downcast_ref::<ApiError>() {
+        Some(ApiError { code: 429, status }) => {
+            let cause = &status["details"]["causes"][0];
+            Ok(match cause["message"].as_str().filter(|_| cause["reason"] == REPLACEMENT_PENDING) {
+                Some(message) => format!("the pod {key} is moving: {message}"),
+                None => format!("the pod {key} waits for its PodDisruptionBudget"),
+            })
         }
+        Some(ApiError { code: 404 | 409, .. }) => Ok(format!("the pod {key} is terminating")),
+        _ => Err(error.context(format!("evicting the pod {key}"))),
     }
-    Ok("is terminating")
 }

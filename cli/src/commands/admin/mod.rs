@@ -15,11 +15,13 @@ pub mod member;
 pub mod policy;
 pub mod push;
 pub mod rebalance;
+mod reboot;
 pub mod secrets_encrypt;
 pub mod storage;
 mod timeline;
 pub mod token;
 pub mod token_key;
+mod uncordon;
 pub mod upgrade;
 mod volume;
 
@@ -46,7 +48,9 @@ pub enum Verb {
     Ca(ca::Options),
     Kubeconfig(kubeconfig::Options),
     Upgrade(upgrade::Options),
+    Reboot(reboot::Options),
     Drain(drain::Options),
+    Uncordon(uncordon::Options),
     Volume(volume::Options),
     Storage(storage::Options),
 }
@@ -57,7 +61,9 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Doctor(options) => doctor::run(options).await,
         Verb::Alerts(options) => alerts::run(options).await,
         Verb::LogLevel(options) => log_level::run(options).await,
+        Verb::Reboot(options) => reboot::run(options).await,
         Verb::Drain(options) => drain::run(options).await,
+        Verb::Uncordon(options) => uncordon::run(options).await,
         Verb::Volume(options) => volume::run(options).await,
         Verb::Storage(options) => storage::run(options).await,
         Verb::Drill(options) => drill::run(options).await,

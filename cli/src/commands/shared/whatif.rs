@@ -2,7 +2,7 @@
 
 use crate::commands::cluster::items;
 use anyhow::Context as _;
-use skiff_client::Api;
+use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
 use skiff_types::fencing::SPARE_FOR;
@@ -24,6 +24,10 @@ const RESOURCES: [(&str, &str); 7] = [
     ("", "pods"),
 ];
 
+/// The resources that decide how a pod moves.
+const WORKLOADS: [(&str, &str); 4] =
+    [("apps", "deployments"), ("apps", "replicasets"), ("apps", "statefulsets"), ("", "replicationcontrollers")];
+
 #[derive(Default)]
 pub struct WhatIf {
     pub view: View,
@@ -35,6 +39,16 @@ pub struct WhatIf {
 impl WhatIf {
     pub async fn load(api: &Api) -> anyhow::Result<WhatIf> {
         WhatIf::load_with(api, &[]).await
+    }
+
+    /// Also loads the pods' controllers, if the user may list them. Without them, no pod is known to get a spare.
+    pub async fn load_with_workloads(api: &Api) -> anyhow::Result<WhatIf> {
+        match WhatIf::load_with(api, &WORKLOADS).await {
+            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => {
+                WhatIf::load(api).await
+            }
+            result => result,
+        }
     }
 
     /// Also loads resources that the scheduler does not read, given by group and plural.

@@ -1,6 +1,7 @@
 //! ReplicaSet and ReplicationController controllers: create and delete pods in batches to match the spec, and update
 //! the status counts.
 
+mod handover;
 mod members;
 mod rank;
 mod replication_controller;
@@ -13,6 +14,7 @@ use crate::action::{Action, Context, Plan, value};
 use crate::owned::matches;
 use crate::parent::{BURST, Parent, Workload, create_burst};
 use crate::{Controller, Reads, backoff, pods, replacement, replica_failure};
+use handover::MOVE_STARTED;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use members::{ReplicaSetState, SETS};
 pub(crate) use rank::rank;
@@ -61,7 +63,7 @@ impl Controller for ReplicaSets {
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
-        matches!(rejected, Action::Create { .. })
+        is_for_missing_pod(rejected)
     }
 
     /// Pod creation was rejected, for example by a quota, Pod Security or a missing ServiceAccount.
@@ -74,6 +76,11 @@ impl Controller for ReplicaSets {
 
 pub fn resource() -> Resource {
     SETS.resource()
+}
+
+/// The rejected spare of a move is only an event, because the set lacks no pod.
+fn is_for_missing_pod(action: &Action) -> bool {
+    matches!(action, Action::Create { announce, .. } if announce.as_ref().is_none_or(|note| note.reason != MOVE_STARTED))
 }
 
 /// If the node is lost, the sets of one kind that have pods on it.
@@ -110,7 +117,7 @@ impl ReplicaSetState<'_> {
                 self.remove(context.view, &mut replicas, active.len().saturating_sub(desired), &mut plan);
             }
             for replica in &replicas {
-                self.plan_spares(context, replica, &mut plan);
+                self.plan_spares(context, replica, &terminated, &mut plan);
             }
         }
 

@@ -1,6 +1,6 @@
 //! ReplicationController support. It is the predecessor of ReplicaSet and uses the same logic.
 
-use super::{ReplicaSet, ReplicaSetState, owners_on_lost_node};
+use super::{ReplicaSet, ReplicaSetState, is_for_missing_pod, owners_on_lost_node};
 use crate::action::{Action, Context, Plan, value};
 use crate::owned::{matches, selector};
 use crate::parent::{Parent, Workload};
@@ -57,7 +57,7 @@ impl Controller for ReplicationControllers {
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
-        matches!(rejected, Action::Create { .. })
+        is_for_missing_pod(rejected)
     }
 
     fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {

@@ -2,16 +2,19 @@
 //! deleted itself.
 //!
 //! A pod and its spares form one [`Replica`], which counts once toward the set's size. When the node returns, the spare
-//! is deleted. If the original is deleted instead, the spare becomes the replica.
+//! is deleted. If the original is deleted instead, the spare becomes the replica. For a planned move, see
+//! [`super::handover`].
 
 use super::ReplicaSetState;
+use super::handover::Handover;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::failover::{Policy, policy};
-use crate::{nodes, parent, pods, replacement};
+use crate::moves::{may_run_twice, request};
+use crate::{nodes, parent, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::fencing::{SPARE_FOR, is_unreachable};
+use skiff_types::fencing::is_unreachable;
 use skiff_types::{bug, suspicion};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
@@ -69,9 +72,28 @@ fn takes_over(context: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
             .is_some_and(|ready_since| after(ready_since, READY_WITHIN) <= context.now)
 }
 
+/// The replica's planned move, if one of its pods on a live node is asked to leave.
+fn handover<'a>(context: &Context<'_>, pods: &'a [Arc<Pod>], terminated: &'a [Arc<Pod>]) -> Option<Handover<'a>> {
+    let live = || pods.iter().map(|pod| &**pod).filter(|pod| !is_on_lost_node(context, pod));
+    let (original, request) = live().find_map(|pod| Some((pod, request::current(context.view, pod)?)))?;
+    let spares = live().filter(|pod| request::current(context.view, pod).is_none()).collect();
+
+    may_run_twice(context.view, original).then_some(Handover { original, request, spares, terminated })
+}
+
 impl ReplicaSetState<'_> {
     /// Creates or deletes the spares of one replica.
-    pub(super) fn plan_spares(&self, context: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
+    pub(super) fn plan_spares(
+        &self,
+        context: &Context<'_>,
+        Replica(pods): &Replica,
+        terminated: &[Arc<Pod>],
+        plan: &mut Plan,
+    ) {
+        if let Some(handover) = handover(context, pods, terminated) {
+            return self.plan_handover(context, &handover, plan);
+        }
+
         let Some(index) = pods.iter().position(|pod| !is_on_lost_node(context, pod)) else {
             return self.add_spare(context, pods, plan);
         };
@@ -105,11 +127,8 @@ impl ReplicaSetState<'_> {
 
         match spare_due(context, newest) {
             Some(due) if due <= context.now => {
-                let mut object = self.parent.pod(template);
-                object["metadata"]["annotations"][SPARE_FOR] = newest.replica_id().into();
-                if let Some(original) = pods.iter().find(|pod| pod.images.is_some()) {
-                    replacement::inherit_images(context.view, original, &mut object);
-                }
+                let images = pods.iter().find(|pod| pod.images.is_some());
+                let Some(object) = self.spare(context, newest, images.map(|pod| &**pod)) else { return };
 
                 let name = &newest.identity.key.name;
                 let node = newest.node.as_deref().unwrap_or_default();
@@ -129,7 +148,7 @@ mod tests {
     use super::*;
     use crate::testing::{World, object, owned_by};
     use skiff_json::json;
-    use skiff_types::fencing::UNREACHABLE;
+    use skiff_types::fencing::{SPARE_FOR, UNREACHABLE};
 
     /// A pod's name, node (empty if unschedulable) and readiness. `spare1` and `spare2` are spares for `first`.
     type Row = (&'static str, &'static str, bool);

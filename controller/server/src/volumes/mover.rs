@@ -5,7 +5,8 @@ use super::stored;
 use crate::state::Leader;
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_apiserver::{Client, DeleteOptions, UserInfo};
+use skiff_api::status::Status;
+use skiff_apiserver::{Client, DeleteOptions, REPLACEMENT_PENDING, UserInfo};
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
@@ -16,6 +17,7 @@ use skiff_view::{Key, Resource, View};
 use std::time::{Duration, Instant};
 
 const COPY_ATTEMPTS: u32 = 3;
+const EVICTION_RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Passes are repeated while the pods run, until one is this quick or no longer much quicker than the one before.
 const QUICK_PASS: Duration = Duration::from_secs(1);
@@ -277,6 +279,11 @@ impl Mover {
     }
 }
 
+/// On a cordoned node, an eviction is held back for a bounded time.
+fn is_postponed(status: &Status) -> bool {
+    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause["reason"] == REPLACEMENT_PENDING)
+}
+
 /// Evicts the pods of a move's volumes, within their disruption budgets.
 pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run: bool) -> TaskResult {
     for (key, pod) in stored::pods(view, moving).into_iter().filter(|(_, pod)| !pod.is_deleting()) {
@@ -286,7 +293,13 @@ pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run:
         );
 
         let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run: is_dry_run, ..Default::default() };
-        match client.evict(&key.namespace, &key.name, &options).await {
+        let mut result = client.evict(&key.namespace, &key.name, &options).await;
+        while result.as_ref().is_err_and(is_postponed) {
+            tokio::time::sleep(EVICTION_RETRY_DELAY).await;
+            result = client.evict(&key.namespace, &key.name, &options).await;
+        }
+
+        match result {
             Ok(()) if !is_dry_run => tracing::info!(pod = %key, "evicted the pod to move its volume"),
             Err(status) if !matches!(status.code, 404 | 409) => {
                 return Err(anyhow!("the pod {key} cannot be stopped: {}", status.message));

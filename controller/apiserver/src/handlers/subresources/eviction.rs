@@ -1,11 +1,11 @@
 //! The `eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
 
-use super::eviction_guard;
+use super::{eviction_guard, eviction_move};
 use crate::components::admission::{self, Admission, Operation};
-use crate::components::call::Call;
 use crate::components::call::decode;
 use crate::components::call::delete_options::DeleteOptions;
 use crate::components::call::options;
+use crate::components::call::{Body, Call};
 use crate::handlers::reply::Reply;
 use crate::handlers::state::State;
 use crate::handlers::verbs::commit::{Committed, Write, commit};
@@ -24,6 +24,7 @@ const ATTEMPTS_MAX: usize = 8;
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "CreateOptions")?;
+    let is_remote = matches!(call.body, Body::Raw { .. });
     let eviction_kind = call.endpoint_kind()?;
     let mut eviction = decode::object_of(call, &eviction_kind)?;
     let name = call.info.name.clone();
@@ -55,6 +56,11 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let is_terminal = matches!(phase, "Succeeded" | "Failed") || meta::is_being_deleted(&pod);
     let is_pending = phase == "Pending";
     if !is_terminal && !is_pending {
+        if !delete_options.dry_run && meets_preconditions(&body, &pod) && eviction_move::applies(state, &pod).await? {
+            // A pod whose budget allows no disruption does not move either.
+            check_budgets(state, call, &pod, true).await?;
+            eviction_move::hold(state, call, is_remote).await?;
+        }
         check_budgets(state, call, &pod, delete_options.dry_run).await?;
     }
 
@@ -64,6 +70,12 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     // Policies and webhooks already reviewed this request as an Eviction.
     delete_one(state, call, &name, &delete_options, DeleteAdmission::RulesOnly).await?;
     Ok(Reply::success(Status::success(201)))
+}
+
+/// A request for another pod of this name must not move this one. One for a single version could never be repeated.
+fn meets_preconditions(delete_options: &Value, pod: &Value) -> bool {
+    let preconditions = &delete_options["preconditions"];
+    preconditions["resourceVersion"].is_null() && preconditions["uid"].as_str().is_none_or(|uid| uid == meta::uid(pod))
 }
 
 /// Takes one allowed disruption from the PodDisruptionBudget that selects the pod.
@@ -130,11 +142,7 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
         status
     };
 
-    let is_ready_condition = |condition: &Value| {
-        meta::str_at(condition, &["type"]) == "Ready" && meta::str_at(condition, &["status"]) == "True"
-    };
-    let is_ready = meta::list_at(pod, &["status", "conditions"]).iter().any(is_ready_condition)
-        && skiff_types::suspicion::label(pod).is_none();
+    let is_ready = eviction_move::is_serving(pod);
     // An unready pod can be evicted if enough others are healthy, or always, depending on the budget's policy.
     let allows_unhealthy = meta::str_at(budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
     let has_enough_healthy = healthy >= desired && desired > 0;

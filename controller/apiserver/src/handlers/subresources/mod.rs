@@ -6,6 +6,7 @@ pub mod connect;
 pub mod container;
 pub mod eviction;
 pub mod eviction_guard;
+pub mod eviction_move;
 pub mod finalize;
 pub mod proxy;
 pub mod reviews;

@@ -1,0 +1,81 @@
+//! Keeps the replicas of a node that shuts down running until their spares serve
+//! (`docs/decisions/0060-replacement-first.md`).
+//!
+//! The leader asks them to move when it sees the node's condition. It deletes each one when its spare is available, and
+//! that deletion arrives here once no node routes to the pod any more.
+
+use crate::link::Link;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_types::pod_moves::{MOVE, Move, Stage};
+use std::time::{Duration, Instant};
+
+const WAIT_MAX: Duration = Duration::from_secs(120);
+/// No response comes without a leader, or from one of an older release. It allows for an election.
+const RESPONSE_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns when no replica is worth waiting for, or after `limit`.
+pub(super) async fn wait(link: &Link, limit: Duration) {
+    let tables = link.tables();
+    let started_at = Instant::now();
+    let mut connected_at = None;
+
+    while started_at.elapsed() < limit.min(WAIT_MAX) {
+        if link.has_session() && link.reaches_majority() {
+            connected_at = Some(Instant::now());
+        }
+        let is_connected = connected_at.is_some_and(|at| at.elapsed() < RESPONSE_MAX);
+        let is_awaited = tables.borrow().desired.pods.values().any(|pod| awaits_spare(pod, started_at.elapsed()));
+        if !is_connected || !is_awaited {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    tracing::warn!("terminating pods whose spares do not serve after {} s", started_at.elapsed().as_secs());
+}
+
+fn awaits_spare(pod: &Pod, waited: Duration) -> bool {
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    let is_replica = owners.any(|owner| matches!(&*owner.kind, "ReplicaSet" | "ReplicationController"));
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    if !is_replica || !is_ready || pod.metadata.deletion_timestamp.is_some() {
+        return false;
+    }
+
+    let request = pod.metadata.annotations.as_ref().and_then(|annotations| Move::parse(annotations.get(MOVE)?));
+    match request.map(|request| request.stage) {
+        None | Some(Stage::Requested) => waited < RESPONSE_MAX,
+        Some(stage) => matches!(stage, Stage::Creating | Stage::Starting | Stage::Replaced),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+    use skiff_types::pod_moves::Cause;
+
+    #[test]
+    fn only_a_ready_replica_with_a_prospect_is_awaited() {
+        for (kind, ready, stage, waited_s, expected) in [
+            ("ReplicaSet", "True", None, 1, true),
+            ("ReplicaSet", "True", None, 5, false),
+            ("ReplicaSet", "True", Some(Stage::Starting), 60, true),
+            ("ReplicaSet", "True", Some(Stage::Replaced), 60, true),
+            ("ReplicaSet", "True", Some(Stage::Unplaced), 0, false),
+            ("ReplicaSet", "True", Some(Stage::Released), 0, false),
+            ("ReplicaSet", "False", Some(Stage::Starting), 0, false),
+            ("StatefulSet", "True", None, 0, false),
+        ] {
+            let request = stage.map(|stage| Move::new(Cause::Shutdown, stage, jiff::Timestamp::UNIX_EPOCH));
+            let annotations = json!({MOVE: request.as_ref().map(Move::annotation).unwrap_or_default()});
+            let owners = json!([{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "o"}]);
+            let pod = json!({"metadata": {"annotations": annotations, "ownerReferences": owners},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+
+            let actual = awaits_spare(&skiff_json::from_value(pod).unwrap(), Duration::from_secs(waited_s));
+            assert_eq!(actual, expected, "{kind} {ready} {stage:?} {waited_s}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The `moves` controller, keyed by node: asks the replicas of a node that shuts down to move, calls off moves whose
+//! cause has ended, and decides when an evicted pod that gets no spare may stop.
+
+use super::departure::{Departure, Workload, departure, may_run_twice, share_a_claim};
+use super::pull;
+use super::request::{self, POLL};
+use crate::action::{Context, Plan};
+use crate::clock::after;
+use crate::{Controller, Reads, parent, pods};
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::Node;
+use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
+use skiff_view::{Change, Key, Pod, View};
+
+/// How long a pod waits for its images, and again for its turn.
+const WAIT_MAX: SignedDuration = SignedDuration::from_mins(5);
+/// How long a pod's turn lasts if nobody evicts it.
+const TURN: SignedDuration = SignedDuration::from_secs(30);
+/// How long a starting pod holds up the other pods of its controller.
+const START_MAX: SignedDuration = SignedDuration::from_mins(2);
+/// How long the requester of a rebalance has to read why it failed.
+const OUTCOME_KEPT: SignedDuration = SignedDuration::from_secs(10);
+
+pub(crate) struct Moves;
+
+impl Controller for Moves {
+    fn name(&self) -> &'static str {
+        "moves"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[("", "pods"), ("", "nodes")])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        if change.resource.plural == "nodes" {
+            return vec![change.key.clone()];
+        }
+        let moving = view.pods.get(&change.key).filter(|pod| pod.moving.is_some());
+        moving.and_then(|pod| pod.node.as_deref()).map(|node| Key::new("", node)).into_iter().collect()
+    }
+
+    fn all(&self, view: &View) -> Vec<Key> {
+        view.nodes.iter().map(|(key, _)| key.clone()).collect()
+    }
+
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let mut plan = Plan::default();
+        let view = context.view;
+        let is_leaving = view.nodes.get(key).is_some_and(|node| is_closed_for_shutdown(node));
+        let mut released = Vec::new();
+
+        for pod in view.pods_on(&key.name).map(|(_, pod)| &**pod).filter(|pod| pods::is_active(pod)) {
+            let current = request::current(view, pod);
+            if is_leaving && is_ready_replica(pod) && current.is_none_or(|request| request.cause != Cause::Shutdown) {
+                plan.push(request::write(pod, Some(&Move::new(Cause::Shutdown, Stage::Requested, context.now))));
+            } else if let Some(request) = current.filter(|request| !has_expired(context, request, &mut plan)) {
+                advance(context, pod, request, &mut released, &mut plan);
+            } else if pod.moving.is_some() {
+                plan.actions.extend(pull::pods_for(view, pod).map(|puller| parent::delete(puller)));
+                plan.push(request::write(pod, None));
+            }
+        }
+        plan
+    }
+}
+
+/// Until the node has the taint, a spare could be scheduled to it.
+fn is_closed_for_shutdown(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    is_shutting_down(node) && taints.any(|taint| taint.key == "node.kubernetes.io/not-ready")
+}
+
+fn is_ready_replica(pod: &Pod) -> bool {
+    let kind = pod.identity.controller().map(|owner| &*owner.kind);
+    pod.is_ready() && matches!(kind, Some("ReplicaSet" | "ReplicationController"))
+}
+
+/// Whether it is a rebalance that failed a while ago.
+fn has_expired(context: &Context<'_>, request: &Move, plan: &mut Plan) -> bool {
+    let has_failed =
+        request.cause == Cause::Rebalance && (request.stage.is_stuck() || request.stage == Stage::Released);
+    if has_failed {
+        plan.requeue_at(after(context.now, POLL));
+    }
+    has_failed && request.age(context.now) >= OUTCOME_KEPT
+}
+
+/// Takes the next step for a pod that gets no spare. `released`: the pods whose turn begins in this plan.
+fn advance<'a>(context: &Context<'_>, pod: &'a Pod, request: &Move, released: &mut Vec<&'a Pod>, plan: &mut Plan) {
+    let view = context.view;
+    if may_run_twice(view, pod) {
+        return;
+    }
+
+    let has_time = request.age(context.now) < WAIT_MAX;
+    let is_held = request.cause == Cause::Drain
+        && request.stage != Stage::Released
+        && pod.is_ready()
+        && departure(view, pod) == Departure::Restart;
+    let is_new = is_held && request.stage == Stage::Requested && pull::pods_for(view, pod).next().is_none();
+    let pulls = if is_new { pull::start(view, pod) } else { Vec::new() };
+    let is_pulling = !pulls.is_empty() || has_time && pull::pods_for(view, pod).any(|pod| !pull::is_done(pod));
+    let may_queue = is_held && (has_time || request.stage != Stage::Queued);
+
+    let (stage, message) = if is_held && is_pulling {
+        (Stage::Pulling, "other nodes are pulling its images".to_owned())
+    } else if let Some(reason) = may_queue.then(|| reason_to_queue(context, pod, request, released)).flatten() {
+        (Stage::Queued, reason)
+    } else {
+        (Stage::Released, "it gets no spare".to_owned())
+    };
+
+    if stage != Stage::Pulling {
+        plan.actions.extend(pull::pods_for(view, pod).map(|puller| parent::delete(puller)));
+    }
+    if stage.is_pending() {
+        plan.requeue_at(after(context.now, POLL));
+    } else if request.stage != Stage::Released {
+        released.push(pod);
+    }
+    plan.actions.extend(request::report(pod, stage, &message, context.now));
+    plan.actions.extend(pulls);
+}
+
+/// The pods of one controller leave one at a time.
+fn reason_to_queue(context: &Context<'_>, pod: &Pod, request: &Move, released: &[&Pod]) -> Option<String> {
+    let view = context.view;
+    let siblings = || view.pods_of(pod.identity.controller().map_or("", |owner| &owner.uid)).map(|(_, pod)| pod);
+    let has_turn = |other: &Pod| {
+        let is_released = |request: &Move| request.stage == Stage::Released && request.age(context.now) < TURN;
+        released.iter().any(|pod| pod.identity.uid == other.identity.uid)
+            || request::current(view, other).is_some_and(|request| other.is_deleting() || is_released(request))
+    };
+    let is_starting = |other: &Pod| {
+        pods::is_active(other)
+            && !other.is_ready()
+            && !other.is_unschedulable
+            && request::failure(other, context.now, START_MAX).is_none()
+    };
+
+    let mut others = siblings().filter(|other| other.identity.uid != pod.identity.uid && !share_a_claim(pod, other));
+    if let Some(other) = others.find(|other| has_turn(other) || is_starting(other)) {
+        return Some(format!("it must not run twice, and waits until {} serves again", other.identity.key.name));
+    }
+
+    // Between the removal of the previous pod and the creation of its replacement.
+    let is_short = siblings().count() < Workload::of(view, pod)?.replicas;
+    (is_short && request.stage == Stage::Queued).then(|| request.message.clone())
+}

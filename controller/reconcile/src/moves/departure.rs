@@ -1,0 +1,93 @@
+//! How a pod leaves a healthy node, and where it could go.
+
+use crate::failover::{Policy, Wait, could_move_to, policy};
+use crate::nodes;
+use k8s_openapi::api::core::v1::{Node, PodTemplateSpec};
+use skiff_types::fencing::{Failover, only_node};
+use skiff_types::pod_moves::is_cordoned;
+use skiff_types::suspicion;
+use skiff_view::{Key, Owner, Pod, View};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Departure {
+    /// A DaemonSet's pod or a static pod.
+    WithNode,
+    /// It stops once a spare serves.
+    Spare,
+    /// It stops, and then starts on another node.
+    Restart,
+    /// It would not run on another node.
+    Stays(Wait),
+}
+
+pub fn departure(view: &View, pod: &Pod) -> Departure {
+    let Some(owner) = pod.identity.controller() else { return Departure::Stays(Wait::NoController) };
+    if matches!(&*owner.kind, "DaemonSet" | "Node") {
+        return Departure::WithNode;
+    }
+    // A replacement gets ephemeral volumes of its own.
+    let kept = pod.claims.iter().filter(|claim| pod.ephemeral.iter().all(|(ephemeral, _)| ephemeral != *claim));
+    let mut volumes = kept.filter_map(|claim| view.volume_of(&Key::new(&pod.identity.key.namespace, &**claim)));
+    if let Some(volume) = volumes.find(|volume| only_node(volume).is_some()) {
+        return Departure::Stays(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
+    }
+
+    if Workload::of(view, pod).is_some_and(|workload| workload.names_node()) {
+        Departure::Stays(Wait::Stays)
+    } else if destinations(view, pod).next().is_none() {
+        Departure::Stays(Wait::NoOtherNode)
+    } else if may_run_twice(view, pod) {
+        Departure::Spare
+    } else {
+        Departure::Restart
+    }
+}
+
+/// Whether the pod's ReplicaSet or ReplicationController gives it a spare when it moves.
+pub(crate) fn may_run_twice(view: &View, pod: &Pod) -> bool {
+    // The cluster's default applies only to pods that get no spare.
+    policy(view, Failover::Wait, pod) == Policy::Spare
+        && Workload::of(view, pod).is_some_and(|workload| !workload.names_node())
+}
+
+/// The other nodes that accept pods and match this one's selectors and tolerations. Capacity is not checked.
+pub(crate) fn destinations<'a>(view: &'a View, pod: &'a Pod) -> impl Iterator<Item = &'a Node> {
+    let is_open = |node: &Node| nodes::is_ready(node) && !is_cordoned(node) && !suspicion::is_silent(node);
+    view.nodes.values().map(|node| &**node).filter(move |node| is_open(node) && could_move_to(pod, node))
+}
+
+/// A controller that keeps a number of pods running on any nodes.
+pub(super) struct Workload {
+    pub replicas: usize,
+    pub template: PodTemplateSpec,
+}
+
+impl Workload {
+    pub fn of(view: &View, pod: &Pod) -> Option<Workload> {
+        let Owner { kind, uid, .. } = pod.identity.controller()?;
+        let key = &view.identity(uid).filter(|owner| !owner.deleting)?.key;
+        Workload::at(view, kind, key).filter(|_| key.namespace == pod.identity.key.namespace)
+    }
+
+    pub fn at(view: &View, kind: &str, key: &Key) -> Option<Workload> {
+        let (replicas, template) = match kind {
+            "ReplicaSet" => view.replica_sets.get(key)?.packed.read().spec.map(|spec| (spec.replicas, spec.template)),
+            "ReplicationController" => {
+                view.replication_controllers.get(key)?.spec.clone().map(|spec| (spec.replicas, spec.template))
+            }
+            "StatefulSet" => view.stateful_sets.get(key)?.spec.clone().map(|spec| (spec.replicas, Some(spec.template))),
+            _ => None,
+        }?;
+        Some(Workload { replicas: replicas.unwrap_or(1).max(0) as usize, template: template? })
+    }
+
+    fn names_node(&self) -> bool {
+        self.template.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|name| !name.is_empty())
+    }
+}
+
+/// Pods with a common PVC move together, because the volume leaves the node with the last of them.
+pub(super) fn share_a_claim(one: &Pod, other: &Pod) -> bool {
+    one.identity.key.namespace == other.identity.key.namespace
+        && one.claims.iter().any(|claim| other.claims.contains(claim))
+}

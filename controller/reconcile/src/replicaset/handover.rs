@@ -1,0 +1,134 @@
+//! The planned move of a replica: starts a spare for a pod that is asked to leave, and deletes the pod once the spare
+//! is available.
+
+use super::members::ReplicaSetState;
+use crate::action::{Action, Context, Plan};
+use crate::clock::after;
+use crate::moves::destinations;
+use crate::moves::request::{self, POLL};
+use crate::{parent, pods};
+use jiff::SignedDuration;
+use skiff_types::bug;
+use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
+use skiff_view::{Key, Pod};
+use std::sync::Arc;
+
+/// The reason of the event for a new spare.
+pub(super) const MOVE_STARTED: &str = "MoveStarted";
+/// How long the creation of a spare is repeated. A full quota first has to stop charging the original.
+const CREATE_MAX: SignedDuration = SignedDuration::from_secs(3);
+/// The pause after a spare was rejected, by the API or by its node.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(30);
+/// A spare is unschedulable until its own PVCs and ResourceClaims exist.
+const CLAIMS_MAX: SignedDuration = SignedDuration::from_secs(15);
+/// A spare may take this much longer to start than its original did.
+const START_MARGIN: SignedDuration = SignedDuration::from_mins(2);
+const ORIGINAL_START_MAX: SignedDuration = SignedDuration::from_mins(7);
+/// How long the client of a drain has to repeat its eviction, which carries its own grace period.
+const EVICTION_WAIT: SignedDuration = SignedDuration::from_secs(15);
+
+/// The pods of one replica during a move, without those on lost nodes.
+pub(super) struct Handover<'a> {
+    pub original: &'a Pod,
+    pub request: &'a Move,
+    pub spares: Vec<&'a Pod>,
+    /// The set's pods that have ended.
+    pub terminated: &'a [Arc<Pod>],
+}
+
+impl ReplicaSetState<'_> {
+    pub(super) fn plan_handover(&self, context: &Context<'_>, handover: &Handover<'_>, plan: &mut Plan) {
+        let Handover { original, request, .. } = handover;
+        let name = &original.identity.key.name;
+        let min_ready_seconds = self.set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+        let (stage, message) = handover.stage(context, min_ready_seconds, plan);
+        plan.requeue_at(after(context.now, POLL));
+
+        let is_overdue = request.stage == Stage::Replaced && request.age(context.now) >= EVICTION_WAIT;
+        if stage == Stage::Replaced && (request.cause != Cause::Drain || is_overdue) {
+            plan.push(parent::delete(original));
+            return plan.push(self.parent.event("Moved", format!("Deleted pod {name}: {message}")));
+        }
+
+        plan.actions.extend(request::report(original, stage, &message, context.now));
+        if stage == Stage::Creating
+            && handover.spares.is_empty()
+            && let Some(object) = self.spare(context, original, Some(original))
+        {
+            let node = original.node.as_deref().unwrap_or_default();
+            let message = format!("Created spare pod * for {name}, which leaves node {node}");
+            let announce = Some(self.parent.note(MOVE_STARTED, message));
+            plan.push(Action::Create { resource: pods::resource(), object, announce });
+        }
+    }
+}
+
+impl Handover<'_> {
+    fn stage(&self, context: &Context<'_>, min_ready_seconds: i32, plan: &mut Plan) -> (Stage, String) {
+        let Some(spare) =
+            self.spares.iter().min_by_key(|spare| (!self.is_elsewhere(context, spare), !spare.is_ready()))
+        else {
+            return self.stage_without_spare(context);
+        };
+        let name = &spare.identity.key.name;
+
+        if !self.is_elsewhere(context, spare) {
+            return (Stage::Unplaced, format!("its spare {name} is on a node that it must leave too"));
+        }
+        match pods::availability(context, spare, min_ready_seconds) {
+            Ok(()) => return (Stage::Replaced, format!("its spare {name} serves")),
+            Err(_) if bug!("moved_before_the_spare_serves") => return (Stage::Replaced, String::new()),
+            Err(Some(available_at)) => plan.requeue_at(available_at),
+            Err(None) => {}
+        }
+
+        let awaits_claims =
+            (!spare.ephemeral.is_empty() || !spare.devices.is_empty()) && request::age(spare, context.now) < CLAIMS_MAX;
+        let failure = request::failure(spare, context.now, self.start_max()).filter(|_| !spare.is_ready());
+        if !self.original.is_ready() {
+            (Stage::Released, "it is not ready".into())
+        } else if let Some(why) = request::why_unschedulable(spare).filter(|_| !awaits_claims) {
+            (Stage::Unplaced, format!("its spare {name} finds no node: {why}"))
+        } else if let Some(failure) = failure {
+            (Stage::Failing, format!("its spare {name} {failure}"))
+        } else {
+            (Stage::Starting, format!("its spare {name} is starting"))
+        }
+    }
+
+    fn stage_without_spare(&self, context: &Context<'_>) -> (Stage, String) {
+        let age = self.request.age(context.now);
+        let has_just_failed = |pod: &&Arc<Pod>| {
+            pod.spare_for.as_deref() == Some(self.original.replica_id()) && request::age(pod, context.now) < RETRY_DELAY
+        };
+        let is_rejected = match self.request.stage {
+            Stage::Creating => age >= CREATE_MAX,
+            Stage::Rejected => age < RETRY_DELAY,
+            _ => false,
+        };
+
+        if !self.original.is_ready() {
+            (Stage::Released, "it is not ready".into())
+        } else if destinations(context.view, self.original).next().is_none() {
+            (Stage::Unplaced, "no other node can run it".into())
+        } else if let Some(spare) = self.terminated.iter().find(has_just_failed) {
+            (Stage::Rejected, format!("its spare {} was rejected or stopped by its node", spare.identity.key.name))
+        } else if is_rejected {
+            (Stage::Rejected, "its spare was rejected; see the events of its controller".into())
+        } else {
+            (Stage::Creating, "its spare is being created".into())
+        }
+    }
+
+    /// Whether the spare is, or can still be, on a node that will keep it.
+    fn is_elsewhere(&self, context: &Context<'_>, spare: &Pod) -> bool {
+        let node = spare.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
+        spare.node != self.original.node && !node.is_some_and(|node| is_shutting_down(node))
+    }
+
+    fn start_max(&self) -> SignedDuration {
+        let times = pods::ready_since(self.original).zip(self.original.created);
+        let took = times.map_or(SignedDuration::ZERO, |(ready, created)| ready.duration_since(created));
+        took.clamp(SignedDuration::ZERO, ORIGINAL_START_MAX) + START_MARGIN
+    }
+}

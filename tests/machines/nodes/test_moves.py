@@ -1,0 +1,122 @@
+"""A drain, a rebalance and a shutdown start the replacement before they stop a pod."""
+
+import json
+
+import pytest
+from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, is_ready, service, wait_until, web_pod, workload
+
+CLUSTER_IP = "10.43.0.80"
+MOVE = "skiff.dev/move"
+
+
+def slow_pod(seconds, **spec):
+    pod = web_pod(**spec)
+    command = pod["containers"][0]["command"]
+    command[2] = command[2].replace("httpd", f"sleep {seconds}; httpd")
+    return pod
+
+
+def nodes_of(cluster, app):
+    """The nodes of the app's ready pods that are not terminating."""
+    pods = [pod for pod in cluster.pods(app).values() if "deletionTimestamp" not in pod["metadata"]]
+    return sorted(pod["spec"]["nodeName"] for pod in pods if is_ready(pod))
+
+
+def deploy_on(cluster, node, *objects):
+    others = [machine.name for machine in cluster.machines if machine.name != node]
+    cluster.kubectl("cordon", *others)
+    cluster.apply(*objects)
+    for item in objects:
+        if item["kind"] in ("Deployment", "StatefulSet"):
+            cluster.wait_for_pods(item["spec"].get("replicas", 1), item["metadata"]["name"])
+    cluster["s1"].skiff("uncordon", *others)
+
+
+def visitors(cluster):
+    return Traffic(cluster["s1"].pid, lambda: http_get(CLUSTER_IP, timeout=PATIENT_SECONDS), pause=0.02)
+
+
+def drain(cluster, node, **options):
+    return cluster["s1"].skiff("drain", node, "--delete-emptydir-data", **options)
+
+
+def kubectl_drain(cluster, node):
+    return cluster.kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=100s")
+
+
+def quota(pods):
+    return {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": {"pods": pods}}}
+
+
+def test_a_single_replica_serves_throughout_a_drain_and_a_shutdown(bench):
+    cluster = Cluster(bench, agents=1)
+    deploy_on(cluster, "s1", workload("Deployment", "web", slow_pod(1)), service("web", CLUSTER_IP), quota("1"))
+
+    with visitors(cluster) as traffic:
+        drain(cluster, "s1")
+        assert nodes_of(cluster, "web") == ["a1"]
+
+        assert cluster["s1"].skiff("uncordon", "s1").stdout == "node s1 is uncordoned\n"
+        cluster["a1"].skiff("node-shutdown")
+        assert nodes_of(cluster, "web") == ["s1"]
+        traffic.wait_for_successes()
+    assert traffic.failures == []
+
+
+@pytest.mark.long
+def test_kubectl_drain_and_rebalance(bench):
+    cluster = Cluster(bench, agents=1)
+    web = workload("Deployment", "web", slow_pod(3), replicas=2)
+    database = workload("StatefulSet", "db", slow_pod(3), replicas=2, podManagementPolicy="Parallel")
+    deploy_on(cluster, "a1", web, database, service("web", CLUSTER_IP), service("db", "10.43.0.81"))
+
+    cluster.kubectl("cordon", "a1")
+    cluster.kubectl("drain", "a1", "--delete-emptydir-data", "--dry-run=server")
+    assert all(MOVE not in pod["metadata"].get("annotations", {}) for pod in cluster.pods().values())
+
+    queries = Traffic(cluster["s1"].pid, lambda: http_get("10.43.0.81", timeout=PATIENT_SECONDS))
+    with visitors(cluster) as traffic, queries:
+        assert "Cannot evict pod yet: its spare" in kubectl_drain(cluster, "a1").stderr
+        assert nodes_of(cluster, "web") == ["s1", "s1"]
+        wait_until("the database has moved", lambda: nodes_of(cluster, "db") == ["s1", "s1"])
+        assert any(event["involvedObject"]["name"].startswith("skiff-pull-") for event in cluster.events("Pulled"))
+
+        cluster["s1"].skiff("uncordon", "a1")
+        cluster["s1"].skiff("rebalance")
+        assert nodes_of(cluster, "web") == nodes_of(cluster, "db") == ["a1", "s1"]
+        assert "No pod" in cluster["s1"].skiff("rebalance").stdout
+
+        drain(cluster, "a1")
+        assert nodes_of(cluster, "web") == nodes_of(cluster, "db") == ["s1", "s1"]
+    assert traffic.failures == queries.failures == []
+    assert len(cluster.pods()) == 4
+
+
+@pytest.mark.long
+def test_a_drain_names_what_does_not_serve(bench):
+    cluster = Cluster(bench, agents=1)
+    pod = web_pod()
+    container = pod["containers"][0]
+    container["env"].append({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}})
+    container["command"][2] = '[ "$NODE" = a1 ] || exit 3; ' + container["command"][2]
+    with_port = web_pod()
+    with_port["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": 8099}]
+    deploy_on(cluster, "a1", workload("Deployment", "web", pod), service("web", CLUSTER_IP))
+    cluster.apply(workload("Deployment", "port", with_port, replicas=2))
+    cluster.wait_for_pods(2, "port")
+
+    with visitors(cluster) as traffic:
+        failed = drain(cluster, "a1", check=False)
+        assert failed.returncode == 1 and "keeps running" in failed.stderr and "exits with 3" in failed.stderr, failed
+
+        cluster["s1"].skiff("uncordon", "a1")
+        wait_until("the spare is gone", lambda: len(cluster.pods("web")) == 1)
+        wait_until("the move is called off", lambda: MOVE not in json.dumps(cluster.pods("web")))
+    assert traffic.failures == []
+
+    cluster.kubectl("delete", "deployment", "web")
+    cluster.wait_for_pods(2, "port")
+    assert "finds no node" in drain(cluster, "a1").stderr
+    last = drain(cluster, "s1")
+    assert "node s1 is drained" in last.stdout and "no other node can run it" in last.stderr, last
+    assert "there is no node" in cluster["s1"].skiff("uncordon", "a9", check=False).stderr
