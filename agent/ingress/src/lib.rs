@@ -19,6 +19,8 @@
 //!
 //! - The regular expression work of a request is metered, because tenants write the expressions and the proxy's threads
 //!   serve everyone. See `docs/decisions/0050-work-for-tenants.md`.
+//! - A request that is not idempotent is sent at most once, because a pod that seems lost may have applied it. See
+//!   `docs/decisions/0062-holding-requests.md`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -29,6 +31,7 @@ mod request;
 pub mod routing;
 pub mod tls;
 
+pub use backend::holds::hold_metrics;
 pub use backend::outcomes::Failures;
 pub use listener::limiter::ClientLimits;
 pub use listener::listen::{ListenerStatus, Ports, Server};
@@ -37,5 +40,5 @@ pub use listener::sockets::{Registration, Sockets};
 pub use request::headers::HeaderOptions;
 pub use request::proxy::NO_RULE;
 pub use routing::routes::Routes;
-pub use routing::table::{AuthFilter, Backend, BackendProtocol, Table};
+pub use routing::table::{AuthFilter, Backend, BackendProtocol, Outage, Table};
 pub use tls::certificates::Certificates;

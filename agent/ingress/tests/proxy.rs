@@ -94,7 +94,7 @@ async fn bounded(
     let mut table = Table::default();
     table.routes = Arc::new(Routes::new([&ingress], []));
     let target = table.routes.targets().into_iter().next().unwrap().clone();
-    table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), protocol: speaks }));
+    table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), protocol: speaks, outage: None }));
     let (sender, table) = watch::channel(Arc::new(table));
     let server = Server::start(Ports { http: Some(0), https: None }, bounds, Arc::new(|from| from == RELAY), table);
     let mut listening = server.listening();
@@ -389,7 +389,10 @@ async fn upgrades_of_one_namespace_leave_connections_for_others() {
         });
         let (table, routes) = (Arc::make_mut(table), Arc::new(Routes::new(&ingresses, [])));
         for target in routes.targets() {
-            table.set_backend(target, Some(Backend { endpoints: vec![at], protocol: BackendProtocol::Http1 }));
+            table.set_backend(
+                target,
+                Some(Backend { endpoints: vec![at], protocol: BackendProtocol::Http1, outage: None }),
+            );
         }
         table.routes = routes;
     });

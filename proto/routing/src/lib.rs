@@ -8,6 +8,7 @@
 
 pub mod annotations;
 pub mod isolation;
+pub mod outage;
 pub mod ownership;
 mod pattern;
 mod report;

@@ -179,6 +179,13 @@ pub struct ProxyOptions {
     pub answer_timeout: Duration,
     /// Timeout for the entire response, regardless of activity.
     pub whole_timeout: Option<Duration>,
+    /// How long a request may wait for the replacement of a pod. Earlier servers do not send it.
+    #[serde(default = "default_hold_timeout")]
+    pub hold_timeout: Duration,
+}
+
+fn default_hold_timeout() -> Duration {
+    Duration::from_secs(30)
 }
 
 impl ProxyOptions {
@@ -193,6 +200,7 @@ impl Default for ProxyOptions {
             body_bytes_max: u64::MAX,
             answer_timeout: Duration::from_secs(60),
             whole_timeout: None,
+            hold_timeout: default_hold_timeout(),
         }
     }
 }

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import Cluster, is_ready, wait_until, web_pod, workload
+from harness.bench import Cluster, Traffic, http_get, ingress, is_ready, service, wait_until, web_pod, workload
 
 pytestmark = pytest.mark.alone
 
@@ -28,7 +28,7 @@ def cluster(running):
         "no node is tainted", lambda: not any(n["spec"].get("taints") for n in running.get("/api/v1/nodes")["items"])
     )
     yield running
-    running.kubectl("delete", "deployments,statefulsets,jobs,pods,events", "--all", "--wait=false")
+    running.kubectl("delete", "deployments,statefulsets,jobs,pods,ingresses,events", "--all", "--wait=false")
     running.wait_for_pods(0)
 
 
@@ -51,10 +51,13 @@ def test_a_lost_node_gets_spares_and_keeps_its_pods(cluster):
         workload("StatefulSet", "db", web_pod("a1")),
         {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "job"}, "spec": job},
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bare"}, "spec": web_pod("a1")},
+        service("web", "10.43.0.80"),
+        ingress("web"),
     )
     pods, before = cluster.wait_for_pods(5), cluster.web_servers()
     assert {machine for machine, _ in before} == {"a1"}
-    with cluster["a1"].partitioned():
+    traffic = Traffic(cluster.bench.pid, lambda: http_get(cluster["a2"].address, host="web", timeout=15))
+    with traffic, cluster["a1"].partitioned():
         spare = wait_until(
             "a spare serves", lambda: [n for n, p in cluster.pods().items() if n not in pods and is_ready(p)]
         )
@@ -65,6 +68,7 @@ def test_a_lost_node_gets_spares_and_keeps_its_pods(cluster):
         explained = {e["involvedObject"]["name"].split("-")[0]: e["message"] for e in cluster.events("NotMoved")}
         assert set(explained) == {"single", "db", "job", "bare"}
         assert all("skiff.dev/failover: fence" in message for message in explained.values())
+    assert not traffic.failures, "the proxy holds requests until the spare serves"
     assert set(cluster.wait_for_pods(5)) == set(pods)
     assert cluster.web_servers() == before
     assert "node stopped sending heartbeats" in cluster["s1"].log()

@@ -610,6 +610,13 @@ def workload(kind, name, pod, annotations=None, **spec):
     return {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
+def ingress(name):
+    """An Ingress from the host NAME to port 80 of the Service NAME."""
+    path = {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}}
+    spec = {"rules": [{"host": name, "http": {"paths": [path]}}]}
+    return {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec}
+
+
 def service(name, cluster_ip, **spec):
     """A Service on port 80 for the web pods with the label app=NAME."""
     spec = {"clusterIP": cluster_ip, "selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}], **spec}

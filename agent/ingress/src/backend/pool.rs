@@ -1,9 +1,12 @@
 //! Backend connection pool, with power-of-two-choices load balancing.
 
+use crate::backend::holds::Holds;
 use crate::backend::http1::body::PodBody;
 use crate::backend::http1::connection::{Connection, IdleConnections, Stream};
 use crate::backend::http1::exchange;
 use crate::backend::outcomes::{Failures, Outcomes};
+use crate::backend::ramp::Ramp;
+use crate::backend::reachability::Reachability;
 use crate::features::clients::Slot;
 use crate::listener::workers::{self, THREADS};
 use crate::request::upload::{Upload, with_head_of};
@@ -18,9 +21,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use skiff_daemon::errors::error_chain;
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -46,12 +50,15 @@ pub type BackendConnector<'t> = Option<&'t Arc<WithId<Connector>>>;
 pub struct Pool {
     /// Keyed by address and connector ID (0 for plaintext), so connections are shared only under the same TLS settings.
     pods: Mutex<HashMap<(SocketAddr, u64), Arc<PodEndpoint>>>,
+    pub holds: Holds,
 }
 
 /// One port of a backend pod.
 pub struct PodEndpoint {
     pub address: SocketAddr,
     pub outcomes: Outcomes,
+    pub reachability: Reachability,
+    pub ramp: Ramp,
     tls: Option<Arc<WithId<Connector>>>,
     /// Requests whose responses are not yet complete.
     in_flight: AtomicUsize,
@@ -88,13 +95,15 @@ pub enum SendError {
     Invalid { reason: String },
     /// The response did not begin within this time.
     TimedOut(Duration),
+    /// The pod may have received the request, and its node has probably failed.
+    NodeLost,
 }
 
 impl SendError {
-    pub fn of_exchange(error: &std::io::Error, is_reused: bool) -> SendError {
+    pub fn of_exchange(error: &io::Error, is_reused: bool) -> SendError {
         let reason = error_chain(error);
         match error.kind() {
-            std::io::ErrorKind::InvalidData => SendError::Invalid { reason },
+            io::ErrorKind::InvalidData => SendError::Invalid { reason },
             _ if is_reused => SendError::Stale { reason },
             _ => SendError::Lost { reason },
         }
@@ -107,6 +116,7 @@ impl SendError {
             | SendError::Stale { reason }
             | SendError::Invalid { reason } => reason,
             SendError::TimedOut(_) => "no response in time".into(),
+            SendError::NodeLost => "the pod's node is lost".into(),
         }
     }
 }
@@ -182,6 +192,8 @@ impl PodEndpoint {
         PodEndpoint {
             address,
             outcomes: Outcomes::default(),
+            reachability: Reachability::default(),
+            ramp: Ramp::default(),
             tls: tls.cloned(),
             in_flight: AtomicUsize::new(0),
             idle: Default::default(),
@@ -198,9 +210,28 @@ impl PodEndpoint {
         self.dial_within(CONNECT_TIMEOUT, protocol).await
     }
 
-    async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+    /// Whether the pod accepts a new connection. If it does not, its pooled connections are closed.
+    pub async fn is_reachable(&self) -> bool {
+        let probe = async {
+            let is_reachable = self.connect(CONNECT_TIMEOUT).await.is_ok();
+            if !is_reachable {
+                self.idle.iter().for_each(|idle| idle.clear());
+                self.shared.iter().for_each(|shared| *shared.lock() = None);
+            }
+            is_reachable
+        };
+        self.reachability.check(probe).await
+    }
+
+    async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
         let stream = timeout(limit, TcpStream::connect(self.address)).await;
-        let stream = stream.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())?;
+        let stream = stream.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")));
+        self.reachability.record(stream.as_ref().err().map(io::Error::kind), tokio::time::Instant::now());
+        stream
+    }
+
+    async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+        let stream = self.connect(limit).await.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
 
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
@@ -215,18 +246,29 @@ impl PodEndpoint {
         }
     }
 
-    /// Sends a request on a pooled or new connection, and returns when the response headers arrive. The futures that
-    /// most requests do not need are boxed.
+    /// Sends a request on a pooled or new connection, and returns when the response headers arrive.
     pub async fn send(
         &self,
         request: &mut Request<Upload>,
         protocol: BackendProtocol,
     ) -> Result<Response<PodBody>, SendError> {
+        self.send_tracked(request, protocol, &AtomicBool::new(false)).await
+    }
+
+    /// As [`Self::send`], and sets `is_sent` before the first byte. Until then, a cancelled request is intact. The
+    /// futures that most requests do not need are boxed.
+    pub async fn send_tracked(
+        &self,
+        request: &mut Request<Upload>,
+        protocol: BackendProtocol,
+        is_sent: &AtomicBool,
+    ) -> Result<Response<PodBody>, SendError> {
         if protocol == BackendProtocol::Http2 {
-            return Box::pin(self.send_http2(request)).await;
+            return Box::pin(self.send_http2(request, is_sent)).await;
         }
         let connection = self.http1_connection(connect_timeout(request)).await?;
         let is_reused = connection.is_reused;
+        is_sent.store(true, Ordering::Relaxed);
         exchange::send(connection, request, self.idle())
             .await
             .map_err(|error| SendError::of_exchange(&error, is_reused))
@@ -247,7 +289,11 @@ impl PodEndpoint {
         stream.map(Connection::new).map_err(|reason| SendError::NotSent { reason })
     }
 
-    async fn send_http2(&self, request: &mut Request<Upload>) -> Result<Response<PodBody>, SendError> {
+    async fn send_http2(
+        &self,
+        request: &mut Request<Upload>,
+        is_sent: &AtomicBool,
+    ) -> Result<Response<PodBody>, SendError> {
         let not_sent = |reason| SendError::NotSent { reason };
         *request.uri_mut() = self.absolute_uri(request).ok_or_else(|| not_sent("the request has no host".into()))?;
         let shared = &self.shared[workers::current()];
@@ -270,6 +316,7 @@ impl PodEndpoint {
                 std::mem::take(request)
             };
             *outgoing.version_mut() = Version::HTTP_2;
+            is_sent.store(true, Ordering::Relaxed);
 
             let mut error = match connection.try_send_request(outgoing).await {
                 Ok(response) => return Ok(response.map(PodBody::Http2)),
@@ -283,6 +330,7 @@ impl PodEndpoint {
                 return Err(if is_stale { SendError::Stale { reason } } else { SendError::Lost { reason } });
             };
             *request = unsent;
+            is_sent.store(false, Ordering::Relaxed);
             if !is_pooled {
                 return Err(not_sent(reason));
             }

@@ -1,81 +1,359 @@
 //! The pods for one request, and the retry policy. A request goes to the next pod after an error or a timeout, unless
 //! it may have arrived and must not arrive twice. Source: NGINX documentation, `proxy_next_upstream`.
+//!
+//! When no pod is left, the request is held while there is a reason to expect one. See
+//! `docs/decisions/0062-holding-requests.md`.
 
+use crate::backend::holds::{self, Hold, HoldOutcome};
 use crate::backend::pool::{BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
+use crate::backend::ramp::Turn;
 use crate::request::response::LocalReply;
-use crate::routing::table::{Backend, BackendProtocol};
-use http::StatusCode;
+use crate::routing::table::{Backend, BackendProtocol, Table};
+use http::{Method, StatusCode};
+use skiff_routing::Target;
 use skiff_routing::annotations::Retries;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// A request that takes longer starts to watch for the loss of its pod. Faster ones pay nothing for that.
+pub const WATCH_AFTER: Duration = Duration::from_millis(250);
+/// How often a held request tries the pods that it could not reach.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a request in flight checks a lost pod that still responds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A terminating pod that still accepts connections after this time is not about to exit at its signal.
+const EXIT_TIME: Duration = Duration::from_secs(1);
 
 /// A Service's endpoints, with the protocol and TLS settings for this request.
 pub struct Upstream<'t> {
+    pub service: &'t Target,
+    /// As it was when the request arrived.
     pub backend: &'t Backend,
     pub app_protocol: BackendProtocol,
     pub tls: BackendConnector<'t>,
     /// The pod to try first.
     pub preferred: Option<SocketAddr>,
     pub retries: Retries,
+    pub hold_timeout: Duration,
 }
 
-/// The failed attempts of one request.
-pub struct Attempts {
+/// When a request that a pod may have received is sent again (RFC 9110, section 9.2).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    Never,
+    /// At once, if the pod has closed the connection or exceeded the timeout.
+    AfterFailure,
+    /// It has no effect, so also while the pod may still be working on it, and after a wait.
+    Always,
+}
+
+impl Repeat {
+    pub fn of(method: &Method) -> Repeat {
+        match method {
+            _ if method.is_safe() => Repeat::Always,
+            _ if method.is_idempotent() => Repeat::AfterFailure,
+            _ => Repeat::Never,
+        }
+    }
+}
+
+/// The attempts of one request.
+pub struct Attempts<'a> {
+    pool: &'a Pool,
+    tables: &'a watch::Receiver<Arc<Table>>,
+    upstream: &'a Upstream<'a>,
+    repeat: Repeat,
+    /// `None` while the first attempt is an ordinary one.
+    history: Option<Box<History<'a>>>,
+}
+
+#[derive(Default)]
+struct History<'a> {
+    /// Pods that have failed the request.
     tried: Vec<SocketAddr>,
     /// Pods whose first failure did not count against them.
     excused: Vec<SocketAddr>,
-    may_repeat: bool,
+    /// Pods that could not be reached. A held request tries them again.
+    unreached: Vec<SocketAddr>,
+    /// The number of endpoints at the latest choice, unless that was the first.
+    pod_count: Option<usize>,
+    /// The response if no other pod is found.
+    failure: Option<LocalReply>,
+    /// Until when the servers may yet report the loss of an unreached pod.
+    news_due: Option<Instant>,
+    must_not_wait: bool,
+    has_waited: bool,
+    turn: Option<Turn>,
+    /// With its deadline.
+    hold: Option<(Hold<'a>, Instant)>,
 }
 
-impl Attempts {
-    /// `may_repeat` is whether a pod may receive the request twice.
-    pub fn new(may_repeat: bool) -> Attempts {
-        Attempts { tried: Vec::new(), excused: Vec::new(), may_repeat }
+impl<'a> Attempts<'a> {
+    pub fn new(
+        pool: &'a Pool,
+        tables: &'a watch::Receiver<Arc<Table>>,
+        upstream: &'a Upstream<'a>,
+        repeat: Repeat,
+    ) -> Attempts<'a> {
+        Attempts { pool, tables, upstream, repeat, history: None }
     }
 
-    pub fn next_pod(&self, pool: &Pool, upstream: &Upstream<'_>) -> Result<InFlightGuard, LocalReply> {
-        let is_preferred = upstream.preferred.is_some() && self.tried.is_empty();
-        let candidates = if is_preferred { upstream.preferred.as_slice() } else { &upstream.backend.endpoints };
-        pool.next(candidates, &self.tried, upstream.tls)
-            .map(InFlightGuard::new)
-            .ok_or_else(|| bad_gateway("no pod is left"))
+    /// The pod for the first attempt at a Service without an outage. Otherwise the caller needs [`Self::next_pod`].
+    pub fn first_pod(&self) -> Option<InFlightGuard> {
+        let Upstream { backend, preferred, tls, .. } = self.upstream;
+        if self.history.is_some() || backend.is_replacing() {
+            return None;
+        }
+
+        let candidates = if preferred.is_some() { preferred.as_slice() } else { &backend.endpoints };
+        self.pool.next(candidates, &[], *tls).filter(|pod| !backend.is_lost(pod.address)).map(InFlightGuard::new)
+    }
+
+    /// Chooses a pod from the latest table, and holds the request if one is expected. `bytes` is the request's size.
+    pub async fn next_pod(&mut self, bytes: usize) -> Result<InFlightGuard, LocalReply> {
+        let mut history = self.history.take().unwrap_or_default();
+        history.set_outcome(HoldOutcome::Abandoned);
+        history.turn = None;
+
+        let found = self.find_pod(&mut history, bytes).await;
+        history.set_outcome(if found.is_ok() { HoldOutcome::Forwarded } else { HoldOutcome::Expired });
+        self.history = Some(history);
+        found.map(InFlightGuard::new)
+    }
+
+    async fn find_pod(&self, history: &mut History<'a>, bytes: usize) -> Result<Arc<PodEndpoint>, LocalReply> {
+        let mut latest = LatestBackend { tables: self.tables.clone(), service: self.upstream.service };
+        loop {
+            let backend = latest.get();
+            let Some(pod) = self.choose(history, &backend) else {
+                history.has_waited = true;
+                self.hold(history, &mut latest, &backend, bytes).await?;
+                continue;
+            };
+
+            // A request that cannot be repeated would be lost with a pod that exits as soon as it is told to.
+            let may_exit = backend.outage.as_ref().is_some_and(|outage| outage.is_replacing && outage.is_terminating);
+            if may_exit && self.repeat != Repeat::Always && history.hold.is_none() && self.admit(history, bytes) {
+                let _ = timeout(EXIT_TIME, latest.changed_from(&backend)).await;
+                continue;
+            }
+            if !backend.is_lost(pod.address) {
+                if history.has_waited {
+                    tokio::select! {
+                        turn = pod.ramp.turn() => history.turn = turn,
+                        () = latest.changed_from(&backend) => continue,
+                    }
+                }
+                return Ok(pod);
+            }
+
+            // The servers may be the ones that are cut off. A pooled connection would not show whether they are right.
+            history.has_waited = true;
+            tokio::select! {
+                is_reachable = pod.is_reachable() => {
+                    if is_reachable {
+                        return Ok(pod);
+                    }
+                    history.note_unreached(&pod);
+                    history.failure = Some(bad_gateway("the pod's node is lost"));
+                }
+                () = latest.changed_from(&backend) => {}
+            }
+        }
+    }
+
+    fn choose(&self, history: &mut History<'a>, backend: &Backend) -> Option<Arc<PodEndpoint>> {
+        history.pod_count = Some(backend.endpoints.len());
+        if history.hold.is_some() {
+            history.tried.retain(|pod| backend.endpoints.contains(pod));
+        }
+
+        let failed = [&history.tried[..], &history.unreached].concat();
+        if failed.len() >= self.upstream.retries.pods_max {
+            return None;
+        }
+
+        let healthy: Vec<_> = backend.healthy().collect();
+        let preferred = self.upstream.preferred.filter(|pod| healthy.contains(pod));
+        let choices = [preferred.as_slice(), &healthy, &backend.endpoints];
+        choices.into_iter().find_map(|candidates| self.pool.next(candidates, &failed, self.upstream.tls))
+    }
+
+    /// Takes a place for the request, unless it has one. Returns whether it may wait.
+    fn admit(&self, history: &mut History<'a>, bytes: usize) -> bool {
+        let Upstream { service, hold_timeout, .. } = self.upstream;
+        if history.must_not_wait || hold_timeout.is_zero() {
+            return false;
+        }
+
+        if history.hold.is_none() {
+            let hold = self.pool.holds.admit(&service.namespace, bytes);
+            history.hold = hold.map(|hold| (hold, Instant::now() + *hold_timeout));
+        }
+        history.hold.is_some()
+    }
+
+    /// Waits until another attempt is worthwhile. The error is the response if none is.
+    async fn hold(
+        &self,
+        history: &mut History<'a>,
+        latest: &mut LatestBackend<'_>,
+        backend: &Backend,
+        bytes: usize,
+    ) -> Result<(), LocalReply> {
+        let now = Instant::now();
+        let is_replacing = backend.is_replacing();
+        let awaits_news = !backend.endpoints.is_empty() && history.news_due.is_some_and(|due| due > now);
+        let may_wait = (is_replacing || awaits_news) && self.admit(history, bytes);
+        let Some((_, deadline)) = history.hold.as_ref().filter(|_| may_wait) else {
+            return Err(history.failure.take().unwrap_or_else(no_ready_pods));
+        };
+
+        if now >= *deadline {
+            let seconds = self.upstream.hold_timeout.as_secs_f64();
+            let late = unavailable(&format!("the backend service had no ready pod within {seconds} s"));
+            return Err(history.failure.take().filter(|_| !is_replacing).unwrap_or(late));
+        }
+
+        let is_idle = is_replacing && history.unreached.is_empty();
+        let until = if is_idle { *deadline } else { (now + RECONNECT_INTERVAL).min(*deadline) };
+        let _ = timeout_at(until, latest.changed_from(backend)).await;
+        history.unreached.clear();
+        Ok(())
+    }
+
+    /// Completes when an attempt should be given up because its pod is lost. `is_sent` is whether the pod may have
+    /// received any of the request.
+    pub async fn until_lost(&self, pod: &PodEndpoint, is_sent: &AtomicBool) -> SendError {
+        let mut latest = LatestBackend { tables: self.tables.clone(), service: self.upstream.service };
+        let Retries { pods_max, after_error, .. } = self.upstream.retries;
+        let mut is_lost = self.upstream.backend.is_lost(pod.address);
+
+        loop {
+            let backend = latest.get();
+            let is_withdrawn = !backend.endpoints.contains(&pod.address);
+            // A lost pod is no longer listed once it has been deleted.
+            is_lost = backend.is_lost(pod.address) || (is_lost && is_withdrawn);
+            let is_obsolete = match is_sent.load(Ordering::Relaxed) {
+                true => is_lost && self.repeat == Repeat::Always,
+                false => is_lost || is_withdrawn,
+            };
+            if is_obsolete && after_error && pods_max > 1 && backend.healthy().next().is_some() {
+                break;
+            }
+
+            if !is_lost {
+                latest.changed_from(&backend).await;
+            } else if pod.is_reachable().await {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            } else {
+                break;
+            }
+        }
+
+        match is_sent.load(Ordering::Relaxed) {
+            true => SendError::NodeLost,
+            false => SendError::NotSent { reason: "the pod is gone".into() },
+        }
     }
 
     /// Records a failure. The error is the response if it is final.
-    pub fn failed(&mut self, pod: &PodEndpoint, error: SendError, upstream: &Upstream<'_>) -> Result<(), LocalReply> {
+    pub fn failed(&mut self, pod: &PodEndpoint, error: SendError) -> Result<(), LocalReply> {
         if matches!(error, SendError::Stale { .. }) {
             // The others have been idle for longer.
             pod.idle().clear();
         }
 
-        if self.should_retry(pod.address, &error, upstream) {
-            tracing::debug!(pod = %pod.address, reason = error.into_reason(), "request to pod failed; retrying");
-            return Ok(());
-        }
-        Err(match error {
+        let should_retry = self.should_retry(pod, &error);
+        let reply = match error {
             SendError::TimedOut(limit) => gateway_timeout(limit),
             error => bad_gateway(&error.into_reason()),
-        })
+        };
+        if !should_retry {
+            return Err(reply);
+        }
+
+        tracing::debug!(pod = %pod.address, "request to pod failed; looking for another");
+        self.history.get_or_insert_default().failure = Some(reply);
+        Ok(())
     }
 
-    fn should_retry(&mut self, pod: SocketAddr, error: &SendError, upstream: &Upstream<'_>) -> bool {
-        let Retries { pods_max, after_error, after_timeout } = upstream.retries;
-        let pod_count = upstream.backend.endpoints.len();
+    fn should_retry(&mut self, pod: &PodEndpoint, error: &SendError) -> bool {
+        let Retries { pods_max, after_error, after_timeout } = self.upstream.retries;
+        let history = self.history.get_or_insert_default();
+        let pod_count = history.pod_count.unwrap_or(self.upstream.backend.endpoints.len());
+        let may_repeat = self.repeat != Repeat::Never;
+
         let (is_allowed, is_excusable) = match error {
-            SendError::NotSent { .. } => (after_error, false),
-            SendError::Lost { .. } => (after_error && self.may_repeat, pod_count == 1 && pods_max > 1),
-            SendError::Stale { .. } => (after_error && self.may_repeat, true),
-            SendError::TimedOut(_) => (after_timeout && self.may_repeat, false),
-            SendError::Invalid { .. } => (false, false),
+            SendError::NotSent { .. } => {
+                history.note_unreached(pod);
+                return after_error && pods_max > 1;
+            }
+            SendError::NodeLost if self.repeat == Repeat::Always && after_error && pods_max > 1 => {
+                holds::count_repeated();
+                history.note_unreached(pod);
+                return true;
+            }
+            SendError::Lost { .. } => (after_error && may_repeat, pod_count == 1 && pods_max > 1),
+            SendError::Stale { .. } => (after_error && may_repeat, true),
+            SendError::TimedOut(_) => (after_timeout && may_repeat, false),
+            SendError::NodeLost | SendError::Invalid { .. } => (false, false),
         };
 
-        if is_excusable && !self.excused.contains(&pod) && self.excused.len() < pods_max {
-            self.excused.push(pod);
+        history.must_not_wait |= self.repeat != Repeat::Always || matches!(error, SendError::TimedOut(_));
+        if is_excusable && !history.excused.contains(&pod.address) && history.excused.len() < pods_max {
+            history.excused.push(pod.address);
         } else {
-            self.tried.push(pod);
+            history.tried.push(pod.address);
         }
-        is_allowed && self.tried.len() < pods_max.min(pod_count)
+        is_allowed && history.tried.len() < pods_max
     }
+}
+
+impl History<'_> {
+    fn note_unreached(&mut self, pod: &PodEndpoint) {
+        self.unreached.push(pod.address);
+        self.news_due = self.news_due.max(pod.reachability.news_due());
+    }
+
+    fn set_outcome(&mut self, outcome: HoldOutcome) {
+        if let Some((hold, _)) = &mut self.hold {
+            hold.outcome = outcome;
+        }
+    }
+}
+
+/// One Service port in the latest table.
+struct LatestBackend<'s> {
+    tables: watch::Receiver<Arc<Table>>,
+    service: &'s Target,
+}
+
+impl LatestBackend<'_> {
+    /// One that no longer exists has no endpoints.
+    fn get(&mut self) -> Arc<Backend> {
+        self.tables.borrow_and_update().backend(self.service).cloned().unwrap_or_default()
+    }
+
+    async fn changed_from(&mut self, known: &Backend) {
+        while *self.get() == *known {
+            if self.tables.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}
+
+pub fn unavailable(message: &str) -> LocalReply {
+    LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message)
+}
+
+pub fn no_ready_pods() -> LocalReply {
+    unavailable("the backend service has no ready pods")
 }
 
 pub fn gateway_timeout(limit: Duration) -> LocalReply {

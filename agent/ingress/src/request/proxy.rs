@@ -2,7 +2,7 @@
 
 use crate::backend::http1::body::PodBody;
 use crate::backend::pool::{InFlightGuard, Pool, SendError};
-use crate::backend::upstream::{Attempts, Upstream, gateway_timeout};
+use crate::backend::upstream::{Attempts, Repeat, Upstream, WATCH_AFTER, gateway_timeout, no_ready_pods, unavailable};
 use crate::features::access::Check;
 use crate::features::changes::Changes;
 use crate::features::clients::IngressStates;
@@ -10,6 +10,7 @@ use crate::features::cors::CorsRequest;
 use crate::features::filters;
 use crate::features::mirror::{self, Mirrors};
 use crate::features::variables::{Variables, path_groups};
+use crate::listener::leaving::Leaving;
 use crate::listener::quota::{Charge, Quota};
 use crate::listener::workers::Workers;
 use crate::request::client_body::ClientBody;
@@ -18,13 +19,13 @@ use crate::request::headers::{self, ClientInfo, HeaderOptions};
 use crate::request::request_target::{RequestTarget, bad_request, validate};
 use crate::request::response::{LocalReply, ResponseBody};
 use crate::request::tunnel;
-use crate::request::upload::{BUFFERED_BYTES_MAX, BodyFault, Progress, Upload, with_head_of};
+use crate::request::upload::{BUFFERED_BYTES_MAX, BodyFault, Progress, Upload, waiting_bytes, with_head_of};
 use crate::routing::annotated::Annotated;
 use crate::routing::budget::Matcher;
 use crate::routing::ingresses::CHALLENGES;
 use crate::routing::site::{RouteRule, Site};
 use crate::routing::table::{BackendProtocol, Table};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -32,7 +33,7 @@ use hyper_util::rt::TokioIo;
 use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -58,6 +59,7 @@ pub struct Proxy {
     pub response_counts: [AtomicU64; 6],
     /// True once the process drains. Tasks that must finish first hold a receiver.
     pub draining: watch::Sender<bool>,
+    pub leaving: Leaving,
 }
 
 /// Counts a request when it is dropped, so also if the request is cancelled.
@@ -98,7 +100,6 @@ struct PendingUpgrade {
 
 /// A rule that forwards requests unchanged to one HTTP/1 backend.
 pub struct PlainRoute<'t> {
-    pub service: &'t Target,
     pub to: Upstream<'t>,
     pub terms: &'t ProxyOptions,
 }
@@ -109,11 +110,15 @@ impl<'t> RouteDecision<'t> {
         std::iter::once(&self.rule.action.filters).chain(self.share.map(|share| &share.filters))
     }
 
-    fn upstream(&self, target: &Target, tls: Option<&BackendTls>, is_grpc: bool) -> Result<Upstream<'t>, LocalReply> {
-        let unavailable = |message: &str| LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message);
+    fn upstream(
+        &self,
+        target: &'t Target,
+        tls: Option<&BackendTls>,
+        is_grpc: bool,
+    ) -> Result<Upstream<'t>, LocalReply> {
         let backend = self.table.backend(target).ok_or_else(|| unavailable("the backend service does not exist"))?;
-        if backend.endpoints.is_empty() {
-            return Err(unavailable("the backend service has no ready pods"));
+        if backend.endpoints.is_empty() && backend.outage.is_none() {
+            return Err(no_ready_pods());
         }
 
         let tls = self
@@ -124,11 +129,18 @@ impl<'t> RouteDecision<'t> {
         let is_http2 = is_grpc || self.changes.is_some_and(|changes| changes.behavior.backend_http2);
         let app_protocol = if is_http2 { BackendProtocol::Http2 } else { backend.protocol };
         let retries = self.changes.map(|changes| changes.behavior.retries).unwrap_or_default();
-        Ok(Upstream { backend, retries, app_protocol, tls, preferred: self.changes.and_then(|changes| changes.pod) })
+        let preferred = self.changes.and_then(|changes| changes.pod);
+        let hold_timeout = self.rule.action.terms.hold_timeout;
+        Ok(Upstream { service: target, backend, retries, app_protocol, tls, preferred, hold_timeout })
     }
 }
 
 impl Proxy {
+    /// Whether an HTTP/1 connection must close after its next response.
+    pub fn is_closing(&self, origin: &ClientInfo) -> bool {
+        *self.draining.borrow() || self.leaving.includes(origin.local)
+    }
+
     /// Handles a request. Errors become responses.
     pub async fn serve(&self, origin: &ClientInfo, request: Request<ClientBody>) -> Response<ResponseBody> {
         let read_forwarded = || Forwarded::read(request.headers(), &self.headers.forwarded_from);
@@ -230,7 +242,7 @@ impl Proxy {
             && decision.filters().all(|filters| *filters == no_filters)
             && options.whole_timeout.is_none()
             && to.app_protocol == BackendProtocol::Http1;
-        is_plain.then_some(PlainRoute { service, to, terms: options })
+        is_plain.then_some(PlainRoute { to, terms: options })
     }
 
     async fn serve_annotated(
@@ -419,14 +431,37 @@ impl Proxy {
         upstream: &Upstream<'_>,
         options: &ProxyOptions,
     ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
-        let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
+        let repeat = match Repeat::of(request.method()) {
+            _ if !request.body().is_repeatable() => Repeat::Never,
+            // The pod may have opened a session.
+            Repeat::Always if request.headers().contains_key(UPGRADE) => Repeat::AfterFailure,
+            repeat => repeat,
+        };
+        let mut attempts = Attempts::new(&self.pool, &self.table, upstream, repeat);
         let uri = request.uri().clone();
         loop {
-            let in_flight = attempts.next_pod(&self.pool, upstream)?;
+            let in_flight = match attempts.first_pod() {
+                Some(in_flight) => in_flight,
+                None => Box::pin(attempts.next_pod(waiting_bytes(request))).await?,
+            };
+
             let attempt = in_flight.pod.outcomes.begin();
-            let result = progress
-                .with_idle_timeout(options.answer_timeout, pin!(in_flight.pod.send(request, upstream.app_protocol)))
-                .await;
+            let result = {
+                let started = tokio::time::Instant::now();
+                let is_sent = AtomicBool::new(false);
+                let mut pending = pin!(in_flight.pod.send_tracked(request, upstream.app_protocol, &is_sent));
+                match tokio::time::timeout_at(started + WATCH_AFTER, &mut pending).await {
+                    Ok(result) => Some(result),
+                    Err(_) => {
+                        let response = progress.with_idle_timeout_since(started, options.answer_timeout, pending);
+                        tokio::select! {
+                            biased;
+                            result = response => result,
+                            error = Box::pin(attempts.until_lost(&in_flight.pod, &is_sent)) => Some(Err(error)),
+                        }
+                    }
+                }
+            };
             let error = match result {
                 Some(Ok(response)) => {
                     attempt.finish(Some(response.status()), uri.path());
@@ -441,7 +476,7 @@ impl Proxy {
                 return Err(body_failed(fault, options));
             }
             attempt.finish(None, uri.path());
-            attempts.failed(&in_flight.pod, error, upstream)?;
+            attempts.failed(&in_flight.pod, error)?;
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::backend::http1::connection::Input;
 use crate::backend::http1::exchange::read_head;
 use crate::backend::http1::response::Head;
 use crate::backend::pool::{CONNECT_TIMEOUT, InFlightGuard, PodEndpoint, SendError};
-use crate::backend::upstream::Attempts;
+use crate::backend::upstream::{Attempts, Repeat, WATCH_AFTER};
 use crate::request::headers::ClientInfo;
 use crate::request::proxy::{PlainRoute, Proxy, log_failure};
 use crate::request::response::LocalReply;
@@ -19,6 +19,7 @@ use hyper::body::Body as _;
 use std::future::poll_fn;
 use std::io::{self, Write as _};
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -37,6 +38,7 @@ struct Client<S> {
 /// One request on its way to a pod.
 struct Exchange<'r> {
     proxy: &'r Proxy,
+    origin: &'r ClientInfo,
     method: &'r Method,
     hsts: Option<&'r HeaderValue>,
     request: SimpleRequest,
@@ -52,12 +54,13 @@ struct Relayed {
 }
 
 /// Serves requests until the connection ends, or until one needs the general path. Then returns the connection, its
-/// unread input and the deadline for the head of that request.
+/// unread input and the deadline for the head of that request. `leaving` closes an idle connection.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     proxy: &Proxy,
     origin: &ClientInfo,
     stream: S,
     head_timeout: Duration,
+    mut leaving: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
     let mut routable = Routable::default();
@@ -67,7 +70,12 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 
     while !is_last {
         let deadline = Instant::now() + head_timeout;
-        if client.input.bytes.is_empty() && poll_fn(|cx| client.poll_request(deadline, cx)).await? == 0 {
+        let is_idle = client.input.bytes.is_empty();
+        let read = poll_fn(|cx| match client.poll_request(deadline, cx) {
+            Poll::Pending => leaving.as_mut().poll(cx).map(|()| Ok(0)),
+            read => read,
+        });
+        if is_idle && read.await? == 0 {
             break;
         }
 
@@ -83,11 +91,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
-        let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
+        let mut exchange = Exchange { proxy, origin, method: routable.request.method(), hsts, request, output: &mut output };
         let (mut response, _in_flight) = match exchange.run(&route, target.path.path(), &mut client).await? {
             Ok((response, in_flight)) => (response, Some(in_flight)),
             Err(reply) => {
-                log_failure(route.service, target, &reply);
+                log_failure(route.to.service, target, &reply);
                 (exchange.fail(&reply), None)
             }
         };
@@ -111,23 +119,37 @@ impl Exchange<'_> {
         client: &mut Client<S>,
     ) -> io::Result<Result<(Relayed, InFlightGuard), LocalReply>> {
         let limit = route.terms.answer_timeout;
-        let mut attempts = Attempts::new(self.method.is_idempotent());
+        let mut attempts = Attempts::new(&self.proxy.pool, &self.proxy.table, &route.to, Repeat::of(self.method));
         loop {
-            let in_flight = match attempts.next_pod(&self.proxy.pool, &route.to) {
+            let next_pod = match attempts.first_pod() {
+                Some(in_flight) => Ok(in_flight),
+                None => client.while_open(Box::pin(attempts.next_pod(2 * self.output.len()))).await?,
+            };
+            let in_flight = match next_pod {
                 Ok(in_flight) => in_flight,
                 Err(reply) => return Ok(Err(reply)),
             };
 
             let attempt = in_flight.pod.outcomes.begin();
             let result = {
-                let deadline = Instant::now() + limit;
-                let mut pending = pin!(self.send(&in_flight.pod));
+                let started = Instant::now();
+                let is_sent = AtomicBool::new(false);
+                let mut pending = pin!(self.send(&in_flight.pod, &is_sent));
+                let mut loss = None;
                 poll_fn(|cx| {
                     if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
                         return Poll::Ready(io::Result::Ok(outcome));
                     }
                     client.check_open(cx)?;
-                    client.poll_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
+
+                    if loss.is_none() {
+                        ready!(client.poll_deadline(started + WATCH_AFTER, cx));
+                    }
+                    let loss = loss.get_or_insert_with(|| Box::pin(attempts.until_lost(&in_flight.pod, &is_sent)));
+                    if let Poll::Ready(error) = loss.as_mut().poll(cx) {
+                        return Poll::Ready(Ok(Err(error)));
+                    }
+                    client.poll_deadline(started + limit, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
                 })
                 .await?
             };
@@ -137,22 +159,23 @@ impl Exchange<'_> {
                 Ok(response) => return Ok(Ok((response, in_flight))),
                 Err(error) => error,
             };
-            if let Err(reply) = attempts.failed(&in_flight.pod, error, &route.to) {
+            if let Err(reply) = attempts.failed(&in_flight.pod, error) {
                 return Ok(Err(reply));
             }
         }
     }
 
-    async fn send(&mut self, pod: &PodEndpoint) -> Result<Relayed, SendError> {
+    async fn send(&mut self, pod: &PodEndpoint, is_sent: &AtomicBool) -> Result<Relayed, SendError> {
         let mut connection = pod.http1_connection(CONNECT_TIMEOUT).await?;
         let is_reused = connection.is_reused;
         let to_send_error = |error| SendError::of_exchange(&error, is_reused);
+        is_sent.store(true, Ordering::Relaxed);
         connection.stream.write_all(self.output).await.map_err(to_send_error)?;
         connection.stream.flush().await.map_err(to_send_error)?;
 
         let method = self.method;
         let rewrite = |head: &Head<'_>| {
-            self.request.is_last |= *self.proxy.draining.borrow();
+            self.request.is_last |= self.proxy.is_closing(self.origin);
             let is_chunked = simple::write_head(self.output, head, method, self.request.is_last, self.hsts);
             Ok((head.status, head.framing, is_chunked))
         };
@@ -162,7 +185,7 @@ impl Exchange<'_> {
     }
 
     fn fail(&mut self, reply: &LocalReply) -> Relayed {
-        self.request.is_last |= *self.proxy.draining.borrow();
+        self.request.is_last |= self.proxy.is_closing(self.origin);
         simple::write_error(self.output, reply, self.method, self.request.is_last, self.hsts);
         Relayed { status: reply.status, body: PodBody::Complete(Bytes::new()), is_chunked: false }
     }
@@ -195,6 +218,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
+    }
+
+    /// Awaits `work`, unless the client disconnects first.
+    async fn while_open<T>(&mut self, mut work: impl Future<Output = T> + Unpin) -> io::Result<T> {
+        poll_fn(|cx| {
+            self.check_open(cx)?;
+            Pin::new(&mut work).poll(cx).map(Ok)
+        })
+        .await
     }
 
     async fn write(&mut self, output: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {

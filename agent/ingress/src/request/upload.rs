@@ -75,9 +75,18 @@ impl Progress {
     pub async fn with_idle_timeout<T>(
         &self,
         limit: Duration,
+        response: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
+        self.with_idle_timeout_since(Instant::now(), limit, response).await
+    }
+
+    /// The same, for a wait that has already begun.
+    pub async fn with_idle_timeout_since<T>(
+        &self,
+        mut since: Instant,
+        limit: Duration,
         mut response: Pin<&mut impl Future<Output = T>>,
     ) -> Option<T> {
-        let mut since = Instant::now();
         loop {
             if let Ok(response) = tokio::time::timeout_at(since + limit, &mut response).await {
                 return Some(response);
@@ -149,6 +158,17 @@ impl Upload {
             self.taps.drain(..).for_each(TeeSender::end);
         }
     }
+}
+
+/// Estimates the memory that a request takes while it waits. Flow control stops a long body after its beginning.
+pub fn waiting_bytes(request: &Request<Upload>) -> usize {
+    const UNKNOWN_BODY_BYTES: u64 = 2 * BUFFERED_BYTES_MAX;
+    const BODY_BYTES_MAX: u64 = 1 << 20;
+
+    let fields: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let body = request.body().size_hint().exact().unwrap_or(UNKNOWN_BODY_BYTES).min(BODY_BYTES_MAX);
+    fields + path + body as usize
 }
 
 /// A request with the same method, URI and headers.

@@ -11,8 +11,8 @@ use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Secret;
 use skiff_routing::annotations::BasicAuth;
 use skiff_routing::{BackendTls, Target};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// The HTTP version used toward pods.
@@ -40,6 +40,34 @@ impl BackendProtocol {
 pub struct Backend {
     pub endpoints: Vec<SocketAddr>,
     pub protocol: BackendProtocol,
+    /// `None` while no pod is lost or awaited.
+    pub outage: Option<Outage>,
+}
+
+/// What is known about a Service's missing pods.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Outage {
+    /// The pods whose nodes have probably failed. They are still endpoints if the Service has no others.
+    pub lost: BTreeSet<IpAddr>,
+    /// The Service has lost its last pod, and a replacement is on its way.
+    pub is_replacing: bool,
+    /// Only terminating pods are left as endpoints.
+    pub is_terminating: bool,
+}
+
+impl Backend {
+    pub(crate) fn is_replacing(&self) -> bool {
+        self.outage.as_ref().is_some_and(|outage| outage.is_replacing)
+    }
+
+    pub(crate) fn is_lost(&self, pod: SocketAddr) -> bool {
+        self.outage.as_ref().is_some_and(|outage| outage.lost.contains(&pod.ip()))
+    }
+
+    /// The endpoints that are not lost.
+    pub(crate) fn healthy(&self) -> impl Iterator<Item = SocketAddr> {
+        self.endpoints.iter().copied().filter(|pod| !self.is_lost(*pod))
+    }
 }
 
 /// Decides where the `auth-url` of an Ingress may lead.

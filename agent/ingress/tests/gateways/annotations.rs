@@ -79,7 +79,7 @@ impl World {
                 "tls" => vec![tls_pod(&TestCa::new("unknown"), None).await.0],
                 _ => vec![one().await, one().await, one().await],
             };
-            table.set_backend(target, Some(Backend { endpoints, protocol: BackendProtocol::Http1 }));
+            table.set_backend(target, Some(Backend { endpoints, protocol: BackendProtocol::Http1, outage: None }));
         }
         let (sender, table) = watch::channel(Arc::new(table));
         let ports = Ports { http: Some(0), https: Some(0) };

@@ -63,8 +63,11 @@ impl ProxyConfig {
         let secret = |_: &str, name: &str| Some(self.secrets.iter().find(|one| one.0 == name)?.1.clone());
         (table.certificates, table.routes) = (Arc::new(before.certificates.next(&routes, secret)), routes.clone());
         for target in routes.targets() {
-            let backend =
-                Backend { endpoints: vec![target.service.parse().unwrap()], protocol: BackendProtocol::Http1 };
+            let backend = Backend {
+                endpoints: vec![target.service.parse().unwrap()],
+                protocol: BackendProtocol::Http1,
+                outage: None,
+            };
             table.set_backend(target, Some(backend));
         }
         table

@@ -3,5 +3,6 @@
 mod annotations;
 mod filters;
 mod fixture;
+mod holds;
 mod tls;
 mod udp;

@@ -4,11 +4,13 @@
 use crate::network::destinations::{Destinations, Purpose};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_ingress::tls::certificates::PemKeyPair;
-use skiff_ingress::{Backend, BackendProtocol, Routes, Table};
+use skiff_ingress::{Backend, BackendProtocol, Outage, Routes, Table};
 use skiff_network::rules;
 use skiff_objects::ingress;
 use skiff_pods::Key;
+use skiff_routing::outage::{LOST, REPLACING_SINCE};
 use skiff_routing::{Port, Target};
 use skiff_runtime::destination::Blocked;
 use std::collections::BTreeSet;
@@ -91,9 +93,26 @@ pub fn pair(secret: &Secret) -> Option<PemKeyPair> {
 
 fn backend(target: &Target, service: &Key, current: &Tables) -> Option<Backend> {
     let port = port(current.desired.services.get(service)?, &target.port)?;
-    let endpoints = rules::endpoints(port, &current.slices_of(service));
+    let slices = current.slices_of(service);
+    let endpoints = rules::endpoints(port, &slices);
     let endpoints = endpoints.into_iter().map(|endpoint| SocketAddr::from((endpoint.ip, endpoint.port))).collect();
-    Some(Backend { endpoints, protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()) })
+    let protocol = BackendProtocol::from_app_protocol(port.app_protocol.as_deref());
+    Some(Backend { endpoints, protocol, outage: outage(&slices) })
+}
+
+fn outage(slices: &[Arc<EndpointSlice>]) -> Option<Outage> {
+    let values =
+        |key: &'static str| slices.iter().filter_map(move |slice| slice.metadata.annotations.as_ref()?.get(key));
+    let lost: BTreeSet<_> = values(LOST).flat_map(|list| list.split(',')).flat_map(str::parse).collect();
+    let is_replacing = values(REPLACING_SINCE).next().is_some();
+    if lost.is_empty() && !is_replacing {
+        return None;
+    }
+
+    let mut states =
+        slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).map(|one| one.conditions.as_ref());
+    let is_terminating = states.all(|state| state.is_some_and(|state| state.ready == Some(false)));
+    Some(Outage { lost, is_replacing, is_terminating })
 }
 
 fn port<'s>(service: &'s Service, reference: &Port) -> Option<&'s ServicePort> {

@@ -153,11 +153,12 @@ impl DataPlane {
         drop(self.0.applied.subscribe().wait_for(|applied| *applied >= sequence).await);
     }
 
-    /// The response counts and the tasks of the current process.
-    pub(super) async fn metrics(&self) -> ([u64; 6], Vec<TaskStatus>) {
+    /// The response counts, the further metrics and the tasks of the current process.
+    pub(super) async fn metrics(&self) -> ([u64; 6], String, Vec<TaskStatus>) {
         let request = DebugRequest::default();
         let (responses, report) = tokio::join!(self.responses(), self.debug(&request));
-        (responses, report.tasks)
+        let further = self.0.status.borrow().as_ref().map(|status| status.metrics.clone()).unwrap_or_default();
+        (responses, further, report.tasks)
     }
 
     /// HTTP responses of the current process, by the first digit of their status code.

@@ -91,6 +91,9 @@ pub struct Status {
     /// The proxy's failing backends and the process's failing tasks, as a JSON pair. Empty if there are none.
     #[prost(bytes = "vec", tag = "6")]
     pub failures_json: Vec<u8>,
+    /// The proxy's further metrics, in Prometheus' text format.
+    #[prost(string, tag = "20")]
+    pub metrics: String,
 }
 
 impl Update {

@@ -131,6 +131,7 @@ impl Services {
             ingress_message: describe(&listening),
             responses: self.proxy.response_counts().to_vec(),
             failures_json: self.failures_json(),
+            metrics: skiff_ingress::hold_metrics(),
         }
     }
 

@@ -58,9 +58,10 @@ type ErrorResponse = (StatusCode, String);
 /// Disconnects the node from its servers for a duration.
 pub type DisconnectFn = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// Returns the node's Ingress response counts, by the first digit of the status code, and the data plane's tasks.
+/// Returns the node's Ingress response counts, by the first digit of the status code, the proxy's further metrics
+/// as text, and the data plane's tasks.
 pub type DataPlaneMetricsFn =
-    Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, ([u64; 6], Vec<TaskStatus>)> + Send + Sync>;
+    Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, ([u64; 6], String, Vec<TaskStatus>)> + Send + Sync>;
 
 /// The node's kubelet API handler. Clones share state.
 #[derive(Clone)]
@@ -227,13 +228,13 @@ async fn pods(State(kubelet): State<Kubelet>) -> Response {
 }
 
 async fn metrics(State(kubelet): State<Kubelet>) -> Response {
-    let (response_counts, dataplane_tasks) = (kubelet.0.dataplane_metrics)().await;
+    let (response_counts, proxy, dataplane_tasks) = (kubelet.0.dataplane_metrics)().await;
     let text = prometheus::agent_metrics(&kubelet.0.node, &kubelet.0.pods.all(), response_counts);
     let volumes = io::metrics(&kubelet.volumes().await);
     let certificates = kubelet.0.certificates.get().map(prometheus::certificates).unwrap_or_default();
     let recorded =
         [skiff_pods::metrics::render(), crate::metrics::render(), skiff_daemon::recorded::process()].concat();
-    ([(CONTENT_TYPE, TEXT)], [text, volumes, certificates, recorded, tasks::metrics(&dataplane_tasks)].concat())
+    ([(CONTENT_TYPE, TEXT)], [text, proxy, volumes, certificates, recorded, tasks::metrics(&dataplane_tasks)].concat())
         .into_response()
 }
 
@@ -349,7 +350,7 @@ mod tests {
             std::path::Path::new("/"),
             (PodDirectory::default(), json!({"kubeletconfig": {}}), None),
             Arc::new(|_| ()),
-            Arc::new(|| Box::pin(async { ([0, 0, 7, 0, 0, 0], Vec::new()) })),
+            Arc::new(|| Box::pin(async { ([0, 0, 7, 0, 0, 0], String::new(), Vec::new()) })),
             Router::new(),
         );
 

@@ -72,6 +72,8 @@ struct Inner {
     current: Mutex<String>,
     /// The connections on which servers currently send calls, by address.
     connected: Mutex<BTreeMap<String, Channel>>,
+    /// Marked when `connected` or the list of servers changes.
+    connection_changes: watch::Sender<()>,
     machine: Machine,
     state: Mutex<NodeState>,
     corrections: Mutex<StatusCorrections>,
@@ -144,6 +146,7 @@ impl Link {
             gateway: Arc::new(Gateway::new(enrolled.given)),
             current: Mutex::default(),
             connected: Mutex::default(),
+            connection_changes: watch::Sender::default(),
             machine,
             state: Mutex::default(),
             corrections: Mutex::default(),
@@ -295,6 +298,18 @@ impl Link {
     pub fn reaches_majority(&self) -> bool {
         let servers = self.advertised().len();
         2 * self.inner.connected.lock().len() > servers
+    }
+
+    /// The advertised servers that this node is not connected to.
+    pub fn missing_servers(&self) -> Vec<std::net::SocketAddr> {
+        let advertised = self.advertised();
+        let connected = self.inner.connected.lock();
+        advertised.iter().filter(|server| !connected.contains_key(*server)).flat_map(|server| server.parse()).collect()
+    }
+
+    /// Changes when this node gains or loses a server.
+    pub fn connection_changes(&self) -> watch::Receiver<()> {
+        self.inner.connection_changes.subscribe()
     }
 
     /// A channel for a short request: an open connection if there is one, which saves a TLS handshake.
@@ -601,6 +616,7 @@ impl Link {
             let advertised = servers.borrow_and_update().clone();
             server_tasks.retain(|addr, _| advertised.contains(addr));
             self.inner.connected.lock().retain(|addr, _| advertised.contains(addr));
+            self.inner.connection_changes.send_replace(());
             for addr in advertised {
                 server_tasks.entry(addr.clone()).or_insert_with(|| {
                     let tasks = Tasks::new((self.clone(), addr.clone())).about(addr);
@@ -618,7 +634,9 @@ impl Link {
         loop {
             self.wait_while_foreign(&addr).await;
             let result = self.receive_calls(&addr, &mut failures).await;
-            self.inner.connected.lock().remove(&addr);
+            if self.inner.connected.lock().remove(&addr).is_some() {
+                self.inner.connection_changes.send_replace(());
+            }
 
             if let Err(error) = result {
                 let is_server_up = self.has_session() && *self.inner.current.lock() == addr;
@@ -633,6 +651,7 @@ impl Link {
         let channel = self.channel(addr)?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
         self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
+        self.inner.connection_changes.send_replace(());
         failures.clear();
 
         loop {

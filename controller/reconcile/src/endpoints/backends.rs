@@ -24,6 +24,8 @@ pub(super) struct Backend {
     pub ready: bool,
     pub serving: bool,
     pub terminating: bool,
+    /// Its node has probably failed.
+    pub is_lost: bool,
 }
 
 pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<Backend> {
@@ -63,7 +65,15 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
         let node = pod.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
         let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
         let is_ready = publishes_all || (is_published && !is_terminating);
-        Backend { zone, ready: is_ready, serving: takes_traffic || keeps_name, terminating: is_terminating, pod }
+        let is_lost = is_down(context, &pod);
+        Backend {
+            is_lost,
+            zone,
+            ready: is_ready,
+            serving: takes_traffic || keeps_name,
+            terminating: is_terminating,
+            pod,
+        }
     };
     candidates.into_iter().map(backend).collect()
 }
@@ -81,7 +91,7 @@ fn fallback_pods(context: &Context<'_>, candidates: &[Arc<Pod>]) -> Vec<Arc<Pod>
 }
 
 /// Whether the pod's node has probably failed, or has stopped the pod because its fencing lease expired.
-fn is_down(context: &Context<'_>, pod: &Pod) -> bool {
+pub(super) fn is_down(context: &Context<'_>, pod: &Pod) -> bool {
     let is_fenced =
         pod.lease == Lease::Armed && pod.node.as_deref().is_some_and(|node| context.liveness.has_lapsed(node));
     pods::is_suspected(context, pod) || is_fenced

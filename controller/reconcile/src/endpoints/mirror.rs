@@ -2,7 +2,7 @@
 //!
 //! Source: Kubernetes documentation, "EndpointSlices", "EndpointSlice mirroring".
 
-use super::slices::{SliceContent, SliceSet};
+use super::slices::{Outage, SliceContent, SliceSet};
 use super::{MANAGED_BY, SERVICE_LABEL, delete, is_ours};
 use crate::action::{Context, Plan};
 use crate::owned::owner_reference;
@@ -82,7 +82,13 @@ fn slice_set(endpoints: &Endpoints, key: &Key) -> SliceSet {
     labels.insert(SERVICE_LABEL.into(), key.name.clone());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     let owner = owner_reference("v1", "Endpoints", &endpoints.metadata);
-    SliceSet { owner, namespace: endpoints.metadata.namespace.clone(), labels, trigger: None }
+    SliceSet {
+        owner,
+        namespace: endpoints.metadata.namespace.clone(),
+        labels,
+        trigger: None,
+        outage: Outage::default(),
+    }
 }
 
 fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {

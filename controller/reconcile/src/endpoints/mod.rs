@@ -5,6 +5,7 @@ mod labels;
 mod legacy;
 mod limits;
 mod mirror;
+mod outage;
 mod slices;
 #[cfg(test)]
 mod tests;
@@ -109,7 +110,12 @@ impl Controller for ServiceEndpoints {
         }
 
         let backends = select_backends(context, service);
-        slices_for(service, &backends, &existing, &mut plan);
+        let replacing_since = outage::replacing_since(context, service, &existing);
+        if let Some(since) = replacing_since {
+            plan.requeue_at(outage::expiry(since));
+        }
+
+        slices_for(service, &backends, replacing_since, &existing, &mut plan);
         legacy_for(context, key, service, &backends, &mut plan);
         plan
     }

@@ -8,7 +8,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use std::collections::BTreeMap;
+use skiff_routing::outage::{LOST, REPLACING_SINCE};
+use std::collections::{BTreeMap, BTreeSet};
 
 const SLICE_MAX: usize = 100;
 
@@ -42,6 +43,42 @@ pub(super) struct SliceSet {
     pub labels: BTreeMap<String, String>,
     /// The time of the earliest change in this write.
     pub trigger: Option<Timestamp>,
+    pub outage: Outage,
+}
+
+/// What the slices tell the proxy about missing pods.
+#[derive(Default)]
+pub(super) struct Outage {
+    /// The addresses of the pods on lost nodes.
+    lost: BTreeSet<String>,
+    replacing_since: Option<Timestamp>,
+}
+
+impl Outage {
+    /// The annotations for a slice with these endpoints. `None` is an absent one.
+    fn annotations(&self, endpoints: Option<&[Endpoint]>) -> [(&'static str, Option<String>); 2] {
+        let addresses = endpoints.into_iter().flatten().flat_map(|endpoint| &endpoint.addresses);
+        let lost: Vec<_> = addresses.filter(|address| self.lost.contains(*address)).map(String::as_str).collect();
+        [
+            (LOST, (!lost.is_empty()).then(|| lost.join(","))),
+            (REPLACING_SINCE, self.replacing_since.map(skiff_types::meta::format_time)),
+        ]
+    }
+
+    fn annotate(&self, slice: &mut EndpointSlice) {
+        let annotations = slice.metadata.annotations.get_or_insert_default();
+        for (key, value) in self.annotations(slice.endpoints.as_deref()) {
+            match value {
+                Some(value) => annotations.insert(key.into(), value),
+                None => annotations.remove(key),
+            };
+        }
+    }
+
+    fn is_recorded_in(&self, slice: &EndpointSlice) -> bool {
+        let recorded = |key: &str| slice.metadata.annotations.as_ref()?.get(key);
+        self.annotations(slice.endpoints.as_deref()).iter().all(|(key, value)| recorded(key) == value.as_ref())
+    }
 }
 
 /// The slice contents for one IP family.
@@ -77,7 +114,13 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
     desired
 }
 
-pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[EndpointSlice], plan: &mut Plan) {
+pub(super) fn slices_for(
+    service: &Service,
+    backends: &[Backend],
+    replacing_since: Option<Timestamp>,
+    existing: &[EndpointSlice],
+    plan: &mut Plan,
+) {
     let families = families(service);
     let desired = families.iter().flat_map(|family| contents(service, backends, family)).collect();
 
@@ -93,8 +136,11 @@ pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[En
     let creation = existing.is_empty().then(|| created_at(service)).flatten();
     let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
 
+    let lost = backends.iter().filter(|backend| backend.is_lost).flat_map(|backend| backend.pod.ips());
+    let outage = Outage { lost: lost.map(str::to_owned).collect(), replacing_since };
+
     let owner = owner_reference("v1", "Service", &service.metadata);
-    SliceSet { owner, namespace: service.metadata.namespace.clone(), labels, trigger }
+    SliceSet { owner, namespace: service.metadata.namespace.clone(), labels, trigger, outage }
         .reconcile(desired, existing, plan);
 }
 
@@ -128,7 +174,8 @@ impl SliceSet {
     fn update(&self, slice: &EndpointSlice, content: SliceContent, plan: &mut Plan) {
         let SliceContent { ports, endpoints, .. } = content;
         let has_same_labels = slice.metadata.labels.as_ref() == Some(&self.labels);
-        if slice.ports == ports && slice.endpoints == endpoints && has_same_labels {
+        if slice.ports == ports && slice.endpoints == endpoints && has_same_labels && self.outage.is_recorded_in(slice)
+        {
             return;
         }
 
@@ -136,6 +183,7 @@ impl SliceSet {
         changed.ports = ports;
         changed.endpoints = endpoints;
         changed.metadata.labels = Some(self.labels.clone());
+        self.outage.annotate(&mut changed);
         set_trigger(&mut changed.metadata, self.trigger);
         plan.push(Action::Update { resource: slices(), object: value(&changed), subresource: None });
     }
@@ -153,6 +201,7 @@ impl SliceSet {
             endpoints: content.endpoints,
             ports: content.ports,
         };
+        self.outage.annotate(&mut slice);
         set_trigger(&mut slice.metadata, self.trigger);
         Action::Create { resource: slices(), object: value(&slice), announce: None }
     }

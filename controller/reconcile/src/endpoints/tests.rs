@@ -359,3 +359,79 @@ fn service_over_a_limit_gets_an_event() {
     check(600, 0, 16, false);
     check(600, 0, 17, true);
 }
+
+/// Each case changes the only pod of a Service that has served, and expects the outage annotations of its slice.
+#[test]
+fn slices_tell_the_proxy_when_a_replacement_is_on_its_way() {
+    use crate::testing::owned_by;
+    use skiff_routing::outage::{LOST, REPLACING_SINCE};
+
+    let settle = |world: &mut World| {
+        for action in world.plan(&ServiceEndpoints, "d/web").actions {
+            let (Action::Create { mut object, .. } | Action::Update { mut object, .. }) = action else { continue };
+            if object["kind"] == "EndpointSlice" {
+                merge(&mut object, json!({"metadata": {"name": "web-1", "uid": "web-1", "resourceVersion": "7"}}));
+                world.put(object);
+            }
+        }
+        let slice = world.view.endpoint_slices.get(&Key::new("d", "web-1")).unwrap().read();
+        let annotations = slice.metadata.annotations.unwrap_or_default();
+        (annotations.contains_key(REPLACING_SINCE), annotations.get(LOST).cloned().unwrap_or_default())
+    };
+    let deployment = |replicas: i32| {
+        let template = json!({"metadata": {"labels": {"app": "web"}}});
+        object("apps/v1", "Deployment", "web", json!({"spec": {"replicas": replicas, "template": template}}))
+    };
+    let owned = |kind| json!({"metadata": {"ownerReferences": owned_by("apps/v1", kind, "owner")}});
+    let serving = |kind| {
+        let mut world = cluster(vec![service(json!({})), deployment(1), pod(1, "n", false, owned(kind))]);
+        assert!(!settle(&mut world).0, "a first deploy");
+        world.put(pod(1, "n", true, owned(kind)));
+        assert!(!settle(&mut world).0);
+        world
+    };
+
+    for (kind, is_replaced) in [("ReplicaSet", true), ("StatefulSet", false)] {
+        let mut world = serving(kind).with_lost_nodes(&["n"]);
+        assert_eq!(settle(&mut world), (is_replaced, "10.42.0.1".into()), "{kind}");
+    }
+
+    let deleting = pod(1, "n", true, json!({"metadata": {"deletionTimestamp": "1970-01-01T00:17:00Z"}}));
+    let starting = pod(2, "m", false, json!({}));
+    let waiting = json!([{"name": "c", "state": {"waiting": {"reason": "ErrImagePull"}}}]);
+    let broken = pod(2, "m", false, json!({"status": {"containerStatuses": waiting}}));
+    let unschedulable = json!([{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]);
+    let pinned = pod(2, "", false, json!({"status": {"conditions": unschedulable}}));
+    let cordoned = object("v1", "Node", "n", json!({"spec": {"unschedulable": true}}));
+    let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "1970-01-01T00:16:40Z"}]);
+    let returned = object("v1", "Node", "n", json!({"status": {"conditions": ready}}));
+
+    for (case, steps, expected) in [
+        ("a crash", vec![pod(1, "n", false, json!({}))], false),
+        ("a wrong selector", vec![service(json!({"spec": {"selector": {"app": "other"}}}))], false),
+        ("scaled to zero", vec![deployment(0), deleting.clone()], false),
+        ("deleted", vec![deleting.clone()], true),
+        ("the replacement starts", vec![deleting.clone(), starting.clone()], true),
+        ("it serves", vec![deleting.clone(), pod(2, "m", true, json!({}))], false),
+        ("it has failed once", vec![deleting.clone(), broken, starting], false),
+        ("it fits nowhere", vec![deleting.clone(), pinned.clone()], false),
+        ("its machine reboots", vec![cordoned.clone(), deleting.clone(), pinned.clone()], true),
+        ("its machine is back", vec![cordoned, deleting.clone(), pinned, returned], true),
+    ] {
+        let mut world = serving("ReplicaSet");
+        let mut is_replacing = false;
+        for step in steps {
+            world.put(step);
+            is_replacing = settle(&mut world).0;
+        }
+        assert_eq!(is_replacing, expected, "{case}");
+    }
+
+    let mut world = serving("ReplicaSet");
+    world.put(deleting);
+    assert!(settle(&mut world).0);
+    let mut slice = crate::action::value(&world.view.endpoint_slices.get(&Key::new("d", "web-1")).unwrap().read());
+    slice["metadata"]["annotations"][REPLACING_SINCE] = "1970-01-01T00:14:40Z".into();
+    world.put(slice);
+    assert!(!settle(&mut world).0 && !settle(&mut world).0, "the wait is bounded and does not restart");
+}

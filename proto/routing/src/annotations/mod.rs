@@ -26,6 +26,10 @@ use std::time::Duration;
 /// without the Ingress's annotations.
 pub const FULL_SPEC: &str = "ingress.skiff.dev/full-spec";
 
+/// On an Ingress, an HTTPRoute or a GRPCRoute: how long a request may wait for the replacement of a pod.
+pub const HOLD_TIMEOUT: &str = "ingress.skiff.dev/hold-timeout-seconds";
+const HOLD_SECONDS_MAX: u64 = 120;
+
 /// The meaning of an Ingress's annotations.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Settings {
@@ -202,6 +206,13 @@ fn seconds(text: &str) -> Parsed<Duration> {
     Ok(Duration::from_secs(positive(text.strip_suffix('s').unwrap_or(text))?).min(ProxyOptions::TIMEOUT_MAX))
 }
 
+/// Parses the value of [`HOLD_TIMEOUT`]. The error is a reason for the user.
+pub fn hold_timeout(text: &str) -> Result<Duration, String> {
+    let seconds = text.strip_suffix('s').unwrap_or(text).parse().ok().filter(|seconds| *seconds <= HOLD_SECONDS_MAX);
+    let invalid = || format!("the value must be a whole number from 0, which holds no request, to {HOLD_SECONDS_MAX}");
+    seconds.map(Duration::from_secs).ok_or_else(invalid)
+}
+
 /// An NGINX size, in which 0 means unlimited.
 fn size(text: &str) -> Parsed<u64> {
     let lower = text.to_ascii_lowercase();
@@ -223,11 +234,13 @@ fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOption
     let to_https = reader.get("ssl-redirect", boolean);
     // One timer covers a stalled upload and the wait for the response.
     let send_timeout = reader.get("proxy-send-timeout", seconds).unwrap_or_default().max(defaults.answer_timeout);
+    let answer_timeout = timeout.or(old_timeout).or(read_timeout).unwrap_or(send_timeout);
 
     ProxyOptions {
         to_https: reader.key(&format!("{SKIFF}ssl-redirect"), boolean).or(to_https).unwrap_or(true),
         body_bytes_max: mib.or(old_mib).map(|mib| mib.saturating_mul(1 << 20)).or(bytes).unwrap_or(u64::MAX),
-        answer_timeout: timeout.or(old_timeout).or(read_timeout).unwrap_or(send_timeout),
+        answer_timeout,
+        hold_timeout: reader.key(HOLD_TIMEOUT, hold_timeout).unwrap_or(defaults.hold_timeout.min(answer_timeout)),
         ..defaults
     }
 }

@@ -24,6 +24,7 @@ fn every_annotation_is_applied_ignored_or_denied() {
         "auth-url=https://$host/oauth2/auth & auth-signin=https://$host/oauth2/start?rd=$escaped_request_uri",
         "ingress.kubernetes.io/proxy-body-size=100M & ingress.kubernetes.io/app-root=/ui",
         "ssl-redirect=False & ingress.kubernetes.io/ssl-redirect=False",
+        "ingress.skiff.dev/hold-timeout-seconds=0",
         "canary=true & canary-weight=10 & configuration-snippet= ",
         "cert-manager.io/cluster-issuer=x & kubernetes.io/ingress.class=nginx & kubernetes.io/tls-acme=true",
     ];
@@ -42,6 +43,8 @@ fn every_annotation_is_applied_ignored_or_denied() {
         "traefik.ingress.kubernetes.io/router.entrypoints=web",
         "ingress.skiff.dev/ssl-redirekt=false",
         "ingress.skiff.dev/max-body-size-mib=much",
+        "ingress.skiff.dev/hold-timeout-seconds=-1",
+        "ingress.skiff.dev/hold-timeout-seconds=121",
     ];
     check((1, false), &ignored);
 

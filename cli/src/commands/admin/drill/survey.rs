@@ -19,6 +19,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 const ADD_VIRTUAL_IP: &str = "restart one server with --virtual-ip ADDRESS, an unused address of the servers' subnet";
+const TWO_MACHINES: &str = "\nWith two machines, the loss of a server stops the API. A site stays up if both machines \
+    are servers, the cluster has a --virtual-ip, and each machine runs a replica. To make an agent a server, see \
+    \"Two machines\" in docs/tasks/high-availability.md.\n";
 const FIND_ANOTHER_NODE: &str = "let another node run it: check its selectors, requests and quota, or add a node";
 
 /// The objects that publish addresses: their kind, their list, and where the first address is.
@@ -53,6 +56,8 @@ pub async fn report(api: &Api) -> anyhow::Result<String> {
     let nodes = facts.cluster.view.nodes.iter().map(|(key, _)| key.name.as_str());
     let machines: BTreeSet<_> = nodes.chain(facts.members.iter().map(|member| member.name.as_str())).collect();
 
+    let layout = if machines.len() == 2 { TWO_MACHINES } else { "" };
+
     let mut text = String::new();
     let mut needed = Vec::new();
     for machine in machines {
@@ -71,7 +76,7 @@ pub async fn report(api: &Api) -> anyhow::Result<String> {
     Ok(match needed.is_empty() {
         true if !problems.is_empty() => format!("{text}\nThat holds only once these problems are solved:\n{problems}"),
         true => text + "\nEverything survives the loss of any one machine.\n",
-        false => format!("{text}{problems}\nYou cannot afford to lose: {}\n", needed.join(", ")),
+        false => format!("{text}{problems}{layout}\nYou cannot afford to lose: {}\n", needed.join(", ")),
     })
 }
 

@@ -10,7 +10,7 @@ use crate::storage::keys;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_objects::network_policy::NetworkPolicy;
-use skiff_routing::annotations::Settings;
+use skiff_routing::annotations::{HOLD_TIMEOUT, Settings, hold_timeout};
 use skiff_routing::restrictions::TRAEFIK_MIDDLEWARES;
 use skiff_routing::service_limits;
 use skiff_types::meta::{self, list_at, str_at};
@@ -43,6 +43,12 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
                 for warning in warnings {
                     admission.call.warn(warning);
                 }
+            }
+            None
+        }
+        ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute") => {
+            if let Some(Err(reason)) = meta::annotation(object, HOLD_TIMEOUT).map(|text| hold_timeout(text.trim())) {
+                admission.call.warn(format!("annotation {HOLD_TIMEOUT} is ignored: {reason}"));
             }
             None
         }

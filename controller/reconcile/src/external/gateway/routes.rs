@@ -93,7 +93,8 @@ fn route<'v>(
     let has_policies = referrer.is_http() || attached.keys().any(terminates_tls);
     let mut backends = Backends { from: referrer, has_policies, resolved: Ok(()), services: BTreeSet::new() };
 
-    let rules = rules::parse(spec, &mut backends).and_then(|rules| {
+    let rules = rules::parse(spec, &mut backends).and_then(|mut rules| {
+        rules::set_hold_timeout(&mut rules, &object.json);
         match hosts * rules.iter().map(|rule| rule.matches.len()).sum::<usize>() {
             0..=ENTRIES_MAX => Ok(rules),
             _ => unsupported(format!("listeners times hosts times matches exceeds {ENTRIES_MAX}; set a sectionName")),

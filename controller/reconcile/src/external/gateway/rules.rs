@@ -9,8 +9,9 @@ use super::verdict::{Verdict, fault, read, unsupported};
 use jiff::SignedDuration;
 use serde::Deserialize;
 use skiff_json::{Value, json};
+use skiff_routing::annotations::{HOLD_TIMEOUT, hold_timeout};
 use skiff_routing::{Action, Match, NewPath, ProxyOptions, Rule, Subject, WeightedBackend};
-use skiff_types::meta::list_at;
+use skiff_types::meta::{annotation, list_at};
 use std::time::Duration;
 
 /// Limit per route, because a request may be tested against all of them.
@@ -49,6 +50,13 @@ pub fn parse(spec: &Value, backends: &mut Backends<'_>) -> Verdict<Vec<Rule>> {
         rule.or_else(|error| fault(error.reason, format!("spec.rules[{index}]: {}", error.message)))
     });
     numbered.collect()
+}
+
+/// Applies the route's annotation. The API server warns of an invalid value, which is ignored.
+pub fn set_hold_timeout(rules: &mut [Rule], route: &Value) {
+    if let Some(Ok(timeout)) = annotation(route, HOLD_TIMEOUT).map(|text| hold_timeout(text.trim())) {
+        rules.iter_mut().for_each(|rule| rule.action.terms.hold_timeout = timeout);
+    }
 }
 
 /// `patterns` counts the route's regular expressions.

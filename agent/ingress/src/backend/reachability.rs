@@ -1,0 +1,78 @@
+//! Whether a pod accepts connections, as this node sees it. The servers learn of a lost node later, and they may be
+//! wrong about it.
+
+use parking_lot::Mutex;
+use std::io::ErrorKind;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the servers may need to suspect a silent node, including an election if it was their leader.
+const SILENCE_REPORTED_WITHIN: Duration = Duration::from_secs(10);
+/// How long a running node may need to report that a pod has stopped.
+const REFUSAL_REPORTED_WITHIN: Duration = Duration::from_secs(1);
+/// Requests share the result of a probe for this long.
+const PROBE_LIFETIME: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct Reachability {
+    /// The first of the connection failures in a row, and the kind of the latest.
+    failing: Mutex<Option<(Instant, ErrorKind)>>,
+    probed: tokio::sync::Mutex<Option<(Instant, bool)>>,
+}
+
+impl Reachability {
+    /// Records an attempt to connect.
+    pub fn record(&self, failure: Option<ErrorKind>, now: Instant) {
+        let mut failing = self.failing.lock();
+        *failing = failure.map(|kind| (failing.map_or(now, |(since, _)| since), kind));
+    }
+
+    /// For a pod that accepts no connections: the time by which the servers should have reacted. It is counted for the
+    /// pod and not for each request, so that a lasting fault delays only the first requests.
+    pub fn news_due(&self) -> Option<Instant> {
+        let (since, kind) = (*self.failing.lock())?;
+        let is_silent =
+            matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable);
+        Some(since + if is_silent { SILENCE_REPORTED_WITHIN } else { REFUSAL_REPORTED_WITHIN })
+    }
+
+    /// Returns a recent result, or else that of `probe`. One probe runs at a time.
+    pub async fn check(&self, probe: impl Future<Output = bool>) -> bool {
+        let mut probed = self.probed.lock().await;
+        if let Some((_, is_reachable)) = probed.filter(|(at, _)| at.elapsed() < PROBE_LIFETIME) {
+            return is_reachable;
+        }
+
+        let is_reachable = probe.await;
+        *probed = Some((Instant::now(), is_reachable));
+        is_reachable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ErrorKind::{ConnectionRefused, HostUnreachable, TimedOut};
+
+    #[test]
+    fn news_is_due_some_time_after_the_first_failure_in_a_row() {
+        // One attempt each second.
+        for (attempts, due_second) in [
+            (vec![None], None),
+            (vec![Some(TimedOut)], Some(10)),
+            (vec![Some(TimedOut), Some(HostUnreachable), Some(TimedOut)], Some(10)),
+            (vec![Some(ConnectionRefused), Some(ConnectionRefused)], Some(1)),
+            (vec![Some(TimedOut), None], None),
+            (vec![Some(TimedOut), None, Some(TimedOut)], Some(12)),
+        ] {
+            let start = Instant::now();
+            let at = |second| start + Duration::from_secs(second);
+            let reachability = Reachability::default();
+            for (second, failure) in (0..).zip(&attempts) {
+                reachability.record(*failure, at(second));
+            }
+
+            assert_eq!(reachability.news_due(), due_second.map(at), "{attempts:?}");
+        }
+    }
+}
