@@ -24,7 +24,7 @@ const FILE: &str = "leases.json";
 const NOTE_INTERVAL: Duration = Duration::from_millis(500);
 const EPOCH_INTERVAL: Duration = Duration::from_secs(1);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-const DISABLED_INTERVAL: Duration = Duration::from_secs(3);
+const DISABLED_INTERVAL: Duration = Duration::from_secs(2);
 /// Renewals begin when less than this remains of the leader's lease, so a healthy cluster writes none.
 const RENEW_BELOW_MS: u64 = 3500;
 
@@ -116,7 +116,11 @@ pub async fn extend(agent_dir: PathBuf) -> TaskResult {
     let bridge = Bridge::new(&paths);
 
     loop {
-        sleep(if paths.run.exists() { RENEW_INTERVAL } else { DISABLED_INTERVAL }).await;
+        if paths.run.exists() {
+            sleep(RENEW_INTERVAL).await;
+        } else {
+            skiff_daemon::polling::next_round(DISABLED_INTERVAL).await;
+        }
 
         let note = paths::read_json::<Note>(&paths.run.join(FILE))?;
         let due = note.filter(|note| note.is_due(boottime_ms()));

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// An address that is gone without a replacement is logged after this many checks.
-const WARN_AFTER: u32 = 10;
+const WARN_AFTER: u32 = 5;
 
 /// Addresses with the names of their devices.
 type AssignedAddresses = [(String, IpAddr)];

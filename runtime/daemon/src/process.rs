@@ -15,6 +15,7 @@ const BLOCKING_THREAD_IDLE: std::time::Duration = std::time::Duration::from_mill
 
 /// Builds a command's runtime with only the threads it needs, to save memory.
 fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    crate::polling::start();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .event_interval(EVENT_INTERVAL)

@@ -182,7 +182,10 @@ fn run(
             next_reconcile = Instant::now() + if is_settled { RECONCILE_INTERVAL } else { backoff };
             last_inputs = Some(inputs);
         }
-        std::thread::sleep(DEBOUNCE);
+
+        if changes.overrun || !changes.tables.is_empty() || has_changed {
+            std::thread::sleep(DEBOUNCE);
+        }
     }
 }
 

@@ -14,7 +14,7 @@ pub async fn run(agent_dir: PathBuf) -> TaskResult {
             let data_dir = data_dir.to_owned();
             tasks::report(tokio::task::spawn_blocking(move || renew(&data_dir)).await?);
         }
-        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        skiff_daemon::polling::next_round(ANNOUNCE_INTERVAL).await;
     }
     Ok(())
 }

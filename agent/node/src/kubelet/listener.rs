@@ -117,7 +117,7 @@ impl Listener {
                     _ => metrics::SERVER_RENEW_ERRORS.add(&[], 1),
                 }
             }
-            sleep(RETRY_INTERVAL).await;
+            skiff_daemon::polling::next_round(RETRY_INTERVAL).await;
         }
     }
 

@@ -27,7 +27,7 @@ pub async fn report(kubelet: Kubelet, link: &Link) -> TaskResult {
         }
         previous_ms = sample.at_ms;
 
-        tokio::time::sleep(interval).await;
+        skiff_daemon::polling::next_round(interval).await;
         interval = REPORT_INTERVAL;
     }
 }

@@ -130,7 +130,8 @@ pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
         }
 
         periods_since_write += 1;
-        if let Ok(changed) = tokio::time::timeout(PERIOD, leadership.changed()).await {
+        let check_at = skiff_daemon::polling::round_after(tokio::time::Instant::now(), PERIOD);
+        if let Ok(changed) = tokio::time::timeout_at(check_at, leadership.changed()).await {
             changed?;
         }
     }

@@ -176,6 +176,6 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
             backoff = if has_progress { POLL_INTERVAL } else { (backoff * 2).min(BACKOFF_MAX) };
             retry_at = Instant::now() + backoff;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }

@@ -59,6 +59,8 @@ pub struct MonitoredNode<'a> {
 pub struct NodeMonitor {
     timeouts: NodeTimeouts,
     last_evaluated: Instant,
+    /// When the next call is due, after the last.
+    interval: Duration,
     /// Scheduling delays of recent calls. A busy server also reads heartbeats late.
     delays: VecDeque<Duration>,
     histories: HashMap<String, History>,
@@ -133,7 +135,13 @@ impl NodeMonitor {
         if !bug!("new_leader_counts_old_silence") {
             heartbeats.reset_baseline(now);
         }
-        NodeMonitor { timeouts, last_evaluated: now, delays: VecDeque::new(), histories: HashMap::new() }
+        let interval = DETECT_INTERVAL;
+        NodeMonitor { timeouts, last_evaluated: now, interval, delays: VecDeque::new(), histories: HashMap::new() }
+    }
+
+    /// Notes that the next call was put off until `time` on purpose, so that the wait does not count as a delay.
+    pub fn rested_until(&mut self, time: Instant) {
+        self.interval = time.saturating_duration_since(self.last_evaluated).max(DETECT_INTERVAL);
     }
 
     /// Computes the liveness that follows `old`. `now` is the monotonic time, and `wall_time` the same moment in
@@ -150,7 +158,8 @@ impl NodeMonitor {
         if period > PAUSE {
             heartbeats.reset_baseline(now);
         }
-        self.delays.push_front(period.saturating_sub(DETECT_INTERVAL).min(PAUSE));
+        let interval = std::mem::replace(&mut self.interval, DETECT_INTERVAL);
+        self.delays.push_front(period.saturating_sub(interval).min(PAUSE));
         self.delays.truncate(DELAY_WINDOW);
         let mut histories = std::mem::replace(&mut self.histories, HashMap::with_capacity(nodes.len()));
 

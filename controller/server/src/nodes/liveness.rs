@@ -3,16 +3,21 @@
 use super::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
 use crate::state::Leader;
 use jiff::Timestamp;
+use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::TaskResult;
 use skiff_fleet::Heartbeats;
 use skiff_reconcile::{Liveness, Stage};
 use skiff_types::suspicion;
 use skiff_view::{Change, Changes, Key, Resource, View};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use tokio::time::sleep_until;
 
 /// The number of failure detector intervals between two rounds of indirect probes.
 const TICKS_PER_PROBE: u64 = 2;
+/// The interval while the cluster does not change and no heartbeat is older than [`CALM_SILENCE_MAX`].
+const CALM_INTERVAL: Duration = Duration::from_millis(250);
+const CALM_SILENCE_MAX: Duration = Duration::from_millis(280);
 
 pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> TaskResult {
     let heartbeats = &server.heartbeats;
@@ -21,11 +26,22 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         grace_period: server.options.node_monitor_grace_period,
     };
     let mut monitor = NodeMonitor::begin(heartbeats, timeouts, Instant::now());
-    let mut ticks = tokio::time::interval(DETECT_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut revision = leading.view.revision.clone();
+    let mut due = tokio::time::Instant::now();
+    let mut calm_until = None;
+    let mut tick = 0_u64;
 
-    for tick in 0_u64.. {
-        ticks.tick().await;
+    loop {
+        if let Some(round) = calm_until {
+            tokio::select! {
+                () = sleep_until(round) => {}
+                changed = revision.changed() => changed?,
+            }
+            monitor.rested_until(round.into_std().min(Instant::now()));
+            tick = 0;
+        }
+        sleep_until(due).await;
+
         let view = leading.view.read();
         let old = liveness.borrow().clone();
         let now = Instant::now();
@@ -34,6 +50,9 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         if tick.is_multiple_of(TICKS_PER_PROBE) {
             request_probes(heartbeats, &new);
         }
+        tick += 1;
+        due = (now + DETECT_INTERVAL).into();
+        calm_until = is_calm(heartbeats, &new, now).then(|| round_after(now.into(), CALM_INTERVAL));
         if new == *old {
             continue;
         }
@@ -56,7 +75,12 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         }
         let _ = leading.changes.send(Changes::These(changed.into()));
     }
-    Ok(())
+}
+
+/// Whether every heartbeat is on time. No node can then reach its timeout before the evaluation after the next.
+fn is_calm(heartbeats: &Heartbeats, liveness: &Liveness, now: Instant) -> bool {
+    let is_on_time = |node: &str| heartbeats.silence(node, now).is_some_and(|silence| silence < CALM_SILENCE_MAX);
+    liveness.0.keys().all(|node| liveness.is_live(node) && is_on_time(node))
 }
 
 fn monitored_nodes<'v>(view: &'v View, heartbeats: &Heartbeats, now: Instant) -> Vec<MonitoredNode<'v>> {

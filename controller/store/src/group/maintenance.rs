@@ -8,6 +8,7 @@ use crate::raft::replica::{Progress, most_up_to_date};
 use crate::serving::store::Store;
 use crate::types::*;
 use anyhow::Context as _;
+use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -93,8 +94,9 @@ pub async fn expire_leases(store: Store) -> TaskResult {
         tokio::select! {
             _ = leadership.changed() => {}
             () = shared.lessor_changed.notified() => {}
+            () = tokio::time::sleep(wait) => {}
             // Deadlines count time in suspend and timers do not, so the wait is capped.
-            () = tokio::time::sleep(wait.min(Duration::from_millis(500))) => {}
+            () = next_round(Duration::from_millis(500)) => {}
         }
     }
 }
@@ -103,7 +105,7 @@ pub async fn expire_leases(store: Store) -> TaskResult {
 pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
     let mut samples = RevisionSamples::default();
     loop {
-        tokio::time::sleep(COMPACT_EVERY).await;
+        next_round(COMPACT_EVERY).await;
         if !store.leadership().borrow().is_leader() {
             samples = RevisionSamples::default();
             continue;
@@ -160,7 +162,7 @@ struct MaintenanceWork {
 pub async fn transfer_leadership_when_full(store: Store) -> TaskResult {
     let mut candidates = TransferCandidates::default();
     loop {
-        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+        next_round(DISK_CHECK_INTERVAL).await;
         let is_full = store.shared().disk_full.load(Ordering::Acquire);
         if !is_full || !store.leadership().borrow().is_leader() {
             candidates = TransferCandidates::default();

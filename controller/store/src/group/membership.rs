@@ -9,13 +9,14 @@ use crate::serving::store::{REQUEST_TIMEOUT, Store};
 use crate::types::*;
 use anyhow::Context as _;
 use raft::eraftpb::ConfState;
+use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_proto::store as pb;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A starting member that sees no leader for this long contacts its peers directly. Longer than an election takes.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -167,7 +168,7 @@ impl Store {
 pub async fn stop_when_removed(store: Store) -> TaskResult {
     let mut was_member = false;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_round(POLL_INTERVAL).await;
         let is_member = {
             let machine = store.shared().read_machine();
             machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
@@ -209,7 +210,7 @@ pub async fn announce(store: Store, mut own_record: Member, is_bound: bool) -> T
                 return Ok(());
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_round(POLL_INTERVAL).await;
     }
 }
 
@@ -234,7 +235,7 @@ impl AnnounceTrigger {
 /// so the exchange terminates.
 async fn reannounce_key(store: Store, own_record: Member, mut last: AnnounceTrigger) -> TaskResult {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_round(POLL_INTERVAL).await;
         let current = AnnounceTrigger::current(&store);
         if current == last {
             continue;

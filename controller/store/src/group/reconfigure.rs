@@ -299,7 +299,7 @@ pub async fn auto_promote(store: Store) -> TaskResult {
     let mut leadership = store.leadership();
     loop {
         leadership.wait_for(Leadership::is_leader).await?;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
 
         let candidates: Vec<_> = {
             let machine = store.shared().read_machine();

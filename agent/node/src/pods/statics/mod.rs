@@ -91,7 +91,7 @@ impl StaticPods {
         loop {
             tasks::report(as_result(&self.state().problems));
             tokio::select! {
-                () = tokio::time::sleep(SCAN_INTERVAL), if self.dir.is_some() => {}
+                () = skiff_daemon::polling::next_round(SCAN_INTERVAL), if self.dir.is_some() => {}
                 () = self.storage.manifests_changed.notified() => {}
             }
             self.scan();
@@ -204,7 +204,11 @@ impl StaticPods {
 
             self.link.report_round(as_result(&problems));
             self.report_problems(&mut reported, problems);
-            tokio::time::sleep(if reported.is_empty() { SCAN_INTERVAL } else { RETRY }).await;
+            if reported.is_empty() {
+                skiff_daemon::polling::next_round(SCAN_INTERVAL).await;
+            } else {
+                tokio::time::sleep(RETRY).await;
+            }
         }
     }
 

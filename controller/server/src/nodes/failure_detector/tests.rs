@@ -117,6 +117,17 @@ fn a_busy_server_detects_a_loss_later() {
 }
 
 #[test]
+fn resting_between_evaluations_does_not_delay_detection() {
+    let mut cluster = Cluster::new();
+    for _ in 0..20 {
+        cluster.monitor.rested_until(cluster.now + Duration::from_millis(256));
+        assert_eq!(cluster.step(256, true), NodeLiveness::Live);
+    }
+
+    assert_eq!(cluster.silent_for(1100), Some(Stage::Suspected));
+}
+
+#[test]
 fn a_flapping_node_earns_a_longer_timeout_for_a_while() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.silent_for(2000), Some(Stage::Suspected));
