@@ -7,7 +7,7 @@
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use skiff_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -42,28 +42,33 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<()> {
     let mut send_timer = tokio::time::interval(Duration::from_secs(1) / args.rate.max(1));
     let mut report_timer = tokio::time::interval(Duration::from_millis(100));
     let mut sigterm = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let mut open = VecDeque::new();
 
     loop {
         tokio::select! {
-                    _ = send_timer.tick() => {
-                        let interval = interval.clone();
-        let target = args.target.clone();
-                        let timeout = Duration::from_millis(args.timeout_ms);
-                        tokio::spawn(async move {
-                            let started_at = std::time::Instant::now();
-        let start_ms = now_ms();
-                            let stage = Stage::default();
-                            let result = match tokio::time::timeout(timeout, request(&target, &stage)).await {
-                                Ok(result) => result.map_err(|error| format!("{error:#}")),
-                                Err(_) => Err(format!("timed out: {}", stage.get())),
-                            };
-                            record_result(&interval, result, start_ms, started_at.elapsed());
-                        });
-                    }
-                    _ = report_timer.tick() => print_interval(&interval),
-                    _ = sigterm.recv() => return Ok(()),
-                }
+            _ = send_timer.tick() => {
+                let timeout = Duration::from_millis(args.timeout_ms);
+                open.push_back((now_ms(), tokio::spawn(send(args.target.clone(), timeout, interval.clone()))));
+            }
+            _ = report_timer.tick() => {
+                open.retain(|(_, request)| !request.is_finished());
+                print_interval(&interval, open.front().map_or_else(now_ms, |(start_ms, _)| *start_ms));
+            }
+            _ = sigterm.recv() => return Ok(()),
+        }
     }
+}
+
+async fn send(target: String, timeout: Duration, interval: Arc<Mutex<Interval>>) {
+    let started_at = std::time::Instant::now();
+    let start_ms = now_ms();
+    let stage = Stage::default();
+
+    let result = match tokio::time::timeout(timeout, request(&target, &stage)).await {
+        Ok(result) => result.map_err(|error| format!("{error:#}")),
+        Err(_) => Err(format!("timed out: {}", stage.get())),
+    };
+    record_result(&interval, result, start_ms, started_at.elapsed());
 }
 
 /// The current stage of a request, for timeout messages.
@@ -120,7 +125,8 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |duration| duration.as_millis() as u64)
 }
 
-fn print_interval(interval: &Mutex<Interval>) {
+/// Every request that began before `settled_ms` has finished.
+fn print_interval(interval: &Mutex<Interval>, settled_ms: u64) {
     let totals = std::mem::take(&mut *interval.lock());
     if totals.ok == 0 && totals.failed.is_empty() {
         return;
@@ -128,6 +134,6 @@ fn print_interval(interval: &Mutex<Interval>) {
     let at_ms = now_ms();
     println!(
         "{}",
-        json!({"at_ms": at_ms, "ok": totals.ok, "failed_begun_ms": totals.failed, "slowest_ms": totals.slowest_ms, "by": totals.by, "errors": totals.errors})
+        json!({"at_ms": at_ms, "settled_ms": settled_ms, "ok": totals.ok, "failed_begun_ms": totals.failed, "slowest_ms": totals.slowest_ms, "by": totals.by, "errors": totals.errors})
     );
 }

@@ -1,6 +1,5 @@
 //! `skiff demo --dashboard`: announces each step in the dashboard, and pauses so that a viewer can follow it.
 
-use super::client::DemoClient;
 use crate::commands::dashboard::local::{Caption, caption_route};
 use crate::commands::dashboard::{self, ServeArgs};
 use skiff_client::Api;
@@ -45,11 +44,6 @@ impl Guide {
         }
         self.caption(text);
         tokio::time::sleep(READING_PAUSE).await;
-    }
-
-    /// Sends requests through an Ingress too, which the timeline plots.
-    pub async fn start_ingress_traffic(&self, demo: &DemoClient<'_>) -> anyhow::Result<()> {
-        if self.0.is_some() { demo.apply(include_str!("ingress.yaml")).await } else { Ok(()) }
     }
 
     /// Shows the last caption, and serves the dashboard until Ctrl-C.

@@ -1,4 +1,4 @@
-# For the dashboard's plot: an Ingress for the demo's Service, and a client of the Ingress proxy on its own node.
+# An Ingress for the demo's Service, and a client of the Ingress proxy on its own node.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -17,7 +17,7 @@ spec:
   containers:
     - name: load
       image: skiff.local/demo:latest
-      args: ["load", "$(HOST_IP):80", "--rate", "100"]
+      args: ["load", "$(HOST_IP):80", "--rate", "100", "--timeout-ms", "15000"]
       env:
         - name: HOST_IP
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}

@@ -1,7 +1,7 @@
 //! `skiff demo`: an end-to-end demonstration with checks, on a local cluster.
 //!
-//! It starts three servers and three agents in separate network namespaces and applies `manifests/demo`. While two pods
-//! send 200 requests a second, it scales, rolls out, kills the leader, loses a node and kills a container. It also runs
+//! It starts three servers and three agents in separate network namespaces and applies `manifests/demo`. While three pods
+//! send 300 requests a second, it scales, rolls out, kills the leader, loses a node and kills a container. It also runs
 //! a Job, and a fenced StatefulSet that leaves the lost node without ever running twice. Each step prints its
 //! measurements, and the exit code reports whether all checks passed.
 
@@ -142,7 +142,6 @@ async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoRepor
     steps::deploy(&demo, report).await?;
 
     guide.announce("Clients start to send 300 requests a second, through the Service and an Ingress.").await;
-    guide.start_ingress_traffic(&demo).await?;
     steps::start_traffic(&demo, report).await?;
 
     guide.announce("Scaling from three pods to six. Each gets traffic once it is ready.").await;

@@ -3,7 +3,7 @@
 
 use super::client::{DemoClient, now_ms};
 use super::report::{DemoReport, step};
-use super::traffic::{CLIENTS, between};
+use super::traffic::{CLIENTS, INGRESS_CLIENT, between, through_ingress};
 use super::writer::Writer;
 use crate::commands::cluster::{is_ready, items};
 use nix::sys::signal::Signal;
@@ -47,15 +47,18 @@ pub async fn deploy(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::R
 }
 
 pub async fn start_traffic(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
-    step("two client pods send 200 requests a second to web.default.svc.cluster.local");
+    step("two client pods send 200 requests a second to web.default.svc.cluster.local, and one 100 to an Ingress");
     demo.apply(include_str!("../../../../manifests/demo/clients.yaml")).await?;
-    for client in CLIENTS {
+    demo.apply(include_str!("ingress.yaml")).await?;
+    for client in CLIENTS.into_iter().chain([INGRESS_CLIENT]) {
         demo.until("the client is running", TIMEOUT, || async { Ok(is_ready(&demo.pod(client).await?)) }).await?;
     }
 
     let start_ms = now_ms();
     let is_served = || async { Ok(between(demo, start_ms, now_ms()).await?.ok > 200) };
     demo.until("the clients have 200 responses", TIMEOUT, is_served).await?;
+    let is_routed = || async { Ok(through_ingress(demo, start_ms, now_ms()).await?.ok > 0) };
+    demo.until("the Ingress serves", TIMEOUT, is_routed).await?;
 
     let traffic = between(demo, start_ms, now_ms()).await?;
     report.check(
@@ -219,6 +222,12 @@ pub async fn lose_node(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow
     report.count("requests failed until the endpoints were withdrawn", before.failed);
     let after = between(demo, applied_ms + 1, now_ms()).await?;
     report_failures(report, "requests failed once they were withdrawn", &after);
+
+    let end_ms = now_ms();
+    let has_settled = || async { Ok(through_ingress(demo, start_ms, end_ms).await?.settled_ms > end_ms) };
+    demo.until("every request through the Ingress has ended", TIMEOUT, has_settled).await?;
+    let proxied = through_ingress(demo, start_ms, end_ms).await?;
+    report_failures(report, "requests failed through the Ingress, at any time", &proxied);
     Ok(LostNode { lost_at, processes })
 }
 

@@ -1,4 +1,4 @@
-//! Request statistics for `skiff demo`, parsed from the logs of its two load generator pods, which write a line every
+//! Request statistics for `skiff demo`, parsed from the logs of its load generator pods, which write a line every
 //! 100 ms.
 
 use super::client::DemoClient;
@@ -6,6 +6,7 @@ use skiff_json::Value;
 use std::collections::BTreeMap;
 
 pub const CLIENTS: [&str; 2] = ["client-1", "client-2"];
+pub const INGRESS_CLIENT: &str = "ingress-client";
 
 /// Requests in a time window: successes that finished in it, and failures that started in it.
 #[derive(Debug, Default, Clone)]
@@ -15,6 +16,8 @@ pub struct Traffic {
     /// Start times of the first and last failed request, in milliseconds from the window's start.
     pub failed_ms: Option<(u64, u64)>,
     pub slowest_ms: u64,
+    /// The latest time before which all requests of a client have finished.
+    pub settled_ms: u64,
     /// Responses by the backend's `node/version`.
     pub by: BTreeMap<String, u64>,
     pub errors: BTreeMap<String, u64>,
@@ -39,11 +42,21 @@ impl Traffic {
 /// Sums the requests between two Unix times in milliseconds. A failure counts at its start time, so a timeout that
 /// started before a recovery is not attributed to the time after it.
 pub async fn between(demo: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
+    of_clients(demo, &CLIENTS, from_ms, to_ms).await
+}
+
+/// The same for the requests through the Ingress.
+pub async fn through_ingress(demo: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
+    of_clients(demo, &[INGRESS_CLIENT], from_ms, to_ms).await
+}
+
+async fn of_clients(demo: &DemoClient<'_>, clients: &[&str], from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
     let mut total = Traffic::default();
-    for client in CLIENTS {
+    for client in clients {
         for line in demo.log(client).await?.lines() {
             let Ok(line) = skiff_json::from_str::<Value>(line) else { continue };
             let is_in_window = |time_ms: u64| (from_ms..=to_ms).contains(&time_ms);
+            total.settled_ms = total.settled_ms.max(line["settled_ms"].as_u64().unwrap_or(0));
 
             let failed = line["failed_begun_ms"].as_array().into_iter().flatten().filter_map(Value::as_u64);
             let failed: Vec<_> =
