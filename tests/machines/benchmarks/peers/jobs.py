@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 from benchmarks.peers.client import Request, failures, full_service_at, traffic
+from benchmarks.peers.machine import PeerMachine
 from benchmarks.peers.orchestrator import Orchestrator
 from benchmarks.peers.workload import Workload
 
@@ -122,6 +123,35 @@ def update(cluster: Orchestrator) -> Values:
 
     _remove(cluster, updated)
     return {"update": finished_at - started_at, "update_failures": len(failures(requests, started_at))}
+
+
+def reboot(cluster: Orchestrator) -> Values:
+    """Drains and reboots both workers in turn, each while it runs the only replica."""
+    workload = Workload("single", 1, has_probe=True, avoided_machine=cluster.server.name, start_seconds=2)
+    cluster.create(workload)
+    _wait_until_ready(cluster, workload)
+    workers = sorted(cluster.workers, key=lambda worker: not cluster.containers(workload, [worker]))
+
+    with _traffic(cluster, workload) as requests:
+        _wait_for_full_service(cluster, requests, 0, workload)
+        started_at = time.monotonic()
+
+        for worker in workers:
+            _reboot_worker(cluster, worker, workload)
+            _wait_for_full_service(cluster, requests, time.monotonic(), workload)
+
+    _remove(cluster, workload)
+    return {"reboot_failures": len(failures(requests, started_at))}
+
+
+def _reboot_worker(cluster: Orchestrator, worker: PeerMachine, workload: Workload) -> None:
+    cluster.drain(worker)
+    cluster.wait(f"the replica has left {worker.name}", lambda: not cluster.containers(workload, [worker]))
+
+    worker.sh("sync --file-system /var/lib")
+    worker.power_off()
+    worker.boot()
+    cluster.resume(worker)
 
 
 def power_cut(cluster: Orchestrator) -> Values:

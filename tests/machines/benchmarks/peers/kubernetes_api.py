@@ -6,9 +6,11 @@ import http.client
 import json
 import re
 import ssl
+from abc import abstractmethod
 from collections.abc import Callable
 from typing import Any
 
+from benchmarks.peers.machine import PeerMachine
 from benchmarks.peers.orchestrator import Orchestrator
 from benchmarks.peers.workload import PORT, PROBE, PROBE_PERIOD_SECONDS, PROBE_TIMEOUT_SECONDS, SURGE, Workload
 from harness import bench
@@ -26,6 +28,10 @@ def _manifest(workload: Workload) -> str:
     pod: dict[str, object] = {"containers": [container]}
     if workload.machine:
         pod["nodeSelector"] = {"kubernetes.io/hostname": workload.machine}
+    if workload.avoided_machine:
+        other = {"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [workload.avoided_machine]}
+        required = {"nodeSelectorTerms": [{"matchExpressions": [other]}]}
+        pod["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}
 
     strategy = {"rollingUpdate": {"maxSurge": SURGE, "maxUnavailable": 0}}
     deployment = bench.workload("Deployment", workload.name, pod, replicas=workload.replicas, strategy=strategy)
@@ -82,6 +88,25 @@ class KubernetesApi(Orchestrator):
 
     def delete(self, workload: Workload) -> None:
         self._kubectl(workload, "delete", "--wait=false")
+
+    def drain(self, worker: PeerMachine) -> None:
+        self.server.run("kubectl", "--kubeconfig", self.kubeconfig, "drain", worker.name)
+
+    @abstractmethod
+    def start_node(self, worker: PeerMachine) -> None:
+        """Starts the daemons of a machine that has joined before."""
+
+    def resume(self, worker: PeerMachine) -> None:
+        def has_returned() -> bool:
+            node = self._get(f"/api/v1/nodes/{worker.name}")
+            return bool(node["status"]["nodeInfo"]["bootID"] == boot_id and bench.is_ready(node))
+
+        boot_id = worker.path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        self.start_node(worker)
+        self.wait(f"{worker.name} has returned", has_returned, pause=0.1)
+
+        self.server.run("kubectl", "--kubeconfig", self.kubeconfig, "uncordon", worker.name)
+        self.wait_for_nodes()
 
     def ready_replicas(self, workload: Workload) -> int:
         deployment = self._get(f"/apis/apps/v1/namespaces/default/deployments/{workload.name}")

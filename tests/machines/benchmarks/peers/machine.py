@@ -37,7 +37,7 @@ class PeerMachine(DiskMachine):
 
     def boot(self) -> "PeerMachine":
         super().boot()
-        script = ["mkdir /var/lib/home /var/lib/log", "mount --bind /var/lib/log /var/log"]
+        script = ["mkdir -p /var/lib/home /var/lib/log", "mount --bind /var/lib/log /var/log"]
 
         for directory in _SHARED_DIRECTORIES:
             layer = f"/var/lib/layers{directory}"

@@ -51,6 +51,14 @@ class Orchestrator(ABC):
         """Deletes a workload and its service."""
 
     @abstractmethod
+    def drain(self, worker: PeerMachine) -> None:
+        """Runs the system's command that moves a machine's containers away."""
+
+    @abstractmethod
+    def resume(self, worker: PeerMachine) -> None:
+        """Starts the daemons of a drained machine after its boot, and waits until it accepts containers."""
+
+    @abstractmethod
     def ready_replicas(self, workload: Workload) -> int:
         """The count that the orchestrator reports, over all versions."""
 

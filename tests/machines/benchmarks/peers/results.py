@@ -27,6 +27,7 @@ ROWS = {
     "replicas": Row("100 replicas Ready", "s"),
     "update": Row("Rolling update of 9 replicas", "s"),
     "update_failures": Row("Failed requests in the update"),
+    "reboot_failures": Row("Failed requests in two reboots under one replica"),
     "power_cut": Row("Power cut until full service", "s"),
     "power_cut_failures": Row("Failed requests after the power cut"),
     "server_memory": Row("Idle memory of the server", "MB"),

@@ -20,10 +20,10 @@ from benchmarks.peers.swarm import Swarm
 from benchmarks.peers.upstream import Upstream
 from harness.bench import BINARY, ROOT, Bench, CommandFailed
 
-JOBS = ("start", "idle", "replicas", "update", "power-cut")
+JOBS = ("start", "idle", "replicas", "update", "reboot", "power-cut")
 
 _ORCHESTRATORS: dict[str, Callable[[Bench], Orchestrator]] = {"skiff": Skiff, "swarm": Swarm, "kubernetes": Upstream}
-_BUSY_JOBS = {"replicas": jobs.replicas, "update": jobs.update, "power-cut": jobs.power_cut}
+_BUSY_JOBS = {"replicas": jobs.replicas, "update": jobs.update, "reboot": jobs.reboot, "power-cut": jobs.power_cut}
 # Lets the previous cluster's start or removal finish.
 _PAUSE_SECONDS = 3
 _JOB_ERRORS = (AssertionError, CommandFailed, OSError, http.client.HTTPException, subprocess.TimeoutExpired)

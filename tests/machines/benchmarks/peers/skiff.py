@@ -1,6 +1,7 @@
 """A Skiff server and two agents, with default settings."""
 
 from benchmarks.peers.kubernetes_api import KubernetesApi
+from benchmarks.peers.machine import PeerMachine
 from harness.bench import BINARY
 
 
@@ -21,3 +22,6 @@ class Skiff(KubernetesApi):
 
         self.server.skiff("image", "import", self.image)
         self.wait_for_nodes()
+
+    def start_node(self, worker: PeerMachine) -> None:
+        worker.spawn(BINARY, "agent", "--server", self.server.address)

@@ -60,10 +60,18 @@ class Swarm(Orchestrator):
         in_parallel(lambda worker: _docker(worker, *join), self.workers)
         _docker(self.server, "network", "create", "--driver=overlay", _NETWORK)
 
+        self._wait_for_nodes()
+
+    def _wait_for_nodes(self) -> None:
+        def is_active(machine: PeerMachine) -> bool:
+            return bool(_get(machine, "/info")["Swarm"]["LocalNodeState"] == "active")
+
         def ready_nodes() -> int:
             return sum(node["Status"]["State"] == "ready" for node in _get(self.server, "/nodes"))
 
-        self.wait("all nodes are ready", lambda: ready_nodes() == len(self.machines))
+        self.wait(
+            "all nodes are ready", lambda: ready_nodes() == len(self.machines) and all(map(is_active, self.machines))
+        )
 
     def _start_daemon(self, machine: PeerMachine) -> None:
         # Otherwise each task would first try to pull its image, which Kubernetes does not do either.
@@ -89,6 +97,8 @@ class Swarm(Orchestrator):
             ]
         if workload.machine:
             flags.append(f"--constraint=node.hostname=={workload.machine}")
+        if workload.avoided_machine:
+            flags.append(f"--constraint=node.hostname!={workload.avoided_machine}")
 
         _docker(self.server, "service", "create", "--detach", "--no-resolve-image", *flags, IMAGE, *workload.command)
 
@@ -98,6 +108,14 @@ class Swarm(Orchestrator):
 
     def delete(self, workload: Workload) -> None:
         _docker(self.server, "service", "rm", workload.name)
+
+    def drain(self, worker: PeerMachine) -> None:
+        _docker(self.server, "node", "update", "--availability=drain", worker.name)
+
+    def resume(self, worker: PeerMachine) -> None:
+        self._start_daemon(worker)
+        self._wait_for_nodes()
+        _docker(self.server, "node", "update", "--availability=active", worker.name)
 
     def ready_replicas(self, workload: Workload) -> int:
         # A task with a health check counts as running only once it is healthy.

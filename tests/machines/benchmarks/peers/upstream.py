@@ -110,6 +110,13 @@ class Upstream(KubernetesApi):
             self._spawn_node(machine)
         self.wait_for_nodes()
 
+    def start_node(self, worker: PeerMachine) -> None:
+        worker.sh(f"mount --bind /var/lib/kubernetes {_DIRECTORY}")
+        self._configure_node(worker)
+        worker.spawn("containerd", "--config", f"{_DIRECTORY}/containerd.toml")
+        self.wait("containerd listens", worker.path(_SOCKET).exists)
+        self._spawn_node(worker)
+
     def _kubeadm(self, arguments: str) -> str:
         return str(self.server.run("kubeadm", *arguments.split(), f"--config={_DIRECTORY}/kubeadm.yaml").stdout)
 

@@ -24,7 +24,10 @@ class Workload:
     version: str = "v1"
     has_probe: bool = False
     machine: str | None = None
+    avoided_machine: str | None = None
+    start_seconds: int = 0
 
     @property
     def command(self) -> list[str]:
-        return ["sh", "-c", SCRIPT, self.name, self.version]
+        delay = f"sleep {self.start_seconds}; " if self.start_seconds else ""
+        return ["sh", "-c", delay + SCRIPT, self.name, self.version]
