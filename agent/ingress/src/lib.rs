@@ -33,6 +33,7 @@ pub mod tls;
 
 pub use backend::holds::hold_metrics;
 pub use backend::outcomes::Failures;
+pub use listener::leaving::Departure;
 pub use listener::limiter::ClientLimits;
 pub use listener::listen::{ListenerStatus, Ports, Server};
 pub use listener::proxy_protocol::TrustedProxies;

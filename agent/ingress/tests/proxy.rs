@@ -343,6 +343,38 @@ async fn drain_completes_in_flight_requests_only() {
 }
 
 #[tokio::test]
+async fn connections_to_a_leaving_address_close_between_requests() {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = fixture(&[pod.local_addr().unwrap()], BackendProtocol::Http1, json!({})).await;
+    let ok = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+    let mut kept = Vec::new();
+    for address in ["127.0.0.1", "127.0.0.2"] {
+        let mut client = TcpStream::connect((address, world.port)).await.unwrap();
+        client.write_all(format!("{GET}\r\n\r\n").as_bytes()).await.unwrap();
+        let (mut asked, _) = soon(pod.accept()).await.unwrap();
+        soon(head(&mut asked)).await.unwrap();
+        asked.write_all(ok).await.unwrap();
+        assert!(!soon(head(&mut client)).await.unwrap().contains("connection: close"));
+        kept.push(client);
+    }
+    let (mut busy, mut asked) = request_in_flight(&world, &pod).await;
+
+    let departure = world.server.close_connections_to([127, 0, 0, 1].into());
+    tokio::select! {
+        biased;
+        () = departure.closed() => panic!("a request is still in flight"),
+        rest = end(&mut kept[0]) => assert!(rest.is_empty()),
+    }
+    asked.write_all(ok).await.unwrap();
+    let response = String::from_utf8(end(&mut busy).await).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"), "{response}");
+
+    soon(departure.closed()).await;
+    assert_eq!(kept[1].try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
 async fn route_timeout_covers_entire_response() {
     use skiff_routing::{Action, Attachment, Listener, Match, Part, ProxyOptions, Route, Rule, WeightedBackend};
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();

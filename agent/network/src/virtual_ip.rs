@@ -6,6 +6,7 @@
 use crate::{announce, neighbours};
 use anyhow::{Context as _, Result, ensure};
 use skiff_netlink::Cidr;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_netlink::route::{Address, Mac, Rt};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,6 +15,10 @@ use std::path::Path;
 /// The file of a data directory in which the server records the address.
 pub const RECORD: &str = "server/virtual-ip";
 const LIFETIME_S: u32 = 3;
+/// INVALID and NEW (enum ip_conntrack_info, as bits).
+const INVALID_OR_NEW: u32 = 1 | 1 << 3;
+/// After connection tracking, and before the Service rules translate the destination.
+const GATE_PRIORITY: i32 = -150;
 
 /// Returns the virtual IP that the server with this data directory last knew.
 pub fn recorded(data_dir: &Path) -> Option<IpAddr> {
@@ -78,6 +83,33 @@ pub fn release(ip: IpAddr) -> Result<()> {
         rt.delete_address(address)?;
     }
     Ok(())
+}
+
+/// Drops TCP packets to `ip` that belong to no open connection, until the result is dropped or this process exits.
+pub fn ignore_new_connections(ip: IpAddr) -> Result<Nft> {
+    let hook = Hook {
+        kind: Kind::Filter,
+        number: libc::NF_INET_PRE_ROUTING as u32,
+        priority: GATE_PRIORITY,
+        device: None,
+        drop: false,
+    };
+    let chain = Chain { name: "prerouting".into(), hook: Some(hook) };
+    let rule = [
+        Expr::address_is(Load::Destination, ip),
+        vec![Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![libc::IPPROTO_TCP as u8])],
+        Expr::any_bit(Load::ConnectionState, INVALID_OR_NEW),
+        vec![Expr::Verdict(Verdict::Drop)],
+    ];
+
+    let mut batch = Batch::new(Family::of(ip), "skiff-virtual-ip");
+    batch.add_owned_table();
+    batch.add_chain(&chain);
+    batch.add_rule(&chain.name, &rule.concat());
+
+    let mut nft = Nft::open()?;
+    nft.commit("holding back new connections to the virtual IP", batch)?;
+    Ok(nft)
 }
 
 /// Returns the [`recorded`] address if this machine has it now.

@@ -166,6 +166,8 @@ impl ConnectionHandler {
     {
         let activity = Activity::new();
         let mut draining = self.proxy.draining.subscribe();
+        let mut tracked = self.proxy.leaving.track(origin.local);
+        let mut leaving = pin!(tracked.due());
         let is_uploading = Arc::new(AtomicBool::new(false));
         let context = Arc::new((self.proxy.clone(), origin, is_uploading.clone()));
 
@@ -184,7 +186,7 @@ impl ConnectionHandler {
                 let is_over_quota = response.status() == StatusCode::SERVICE_UNAVAILABLE && !origin.charge.is_held();
                 let is_rejected_early =
                     || response.status().as_u16() >= 300 && (is_chunked || is_uploading.load(Ordering::Relaxed));
-                let is_last = !is_http2 && (is_over_quota || is_rejected_early() || *proxy.draining.borrow());
+                let is_last = !is_http2 && (is_over_quota || is_rejected_early() || proxy.is_closing(origin));
                 // Closing an idle connection would race with the client's next request. This way the client knows
                 // first.
                 if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -195,12 +197,17 @@ impl ConnectionHandler {
         });
 
         if !is_http2 {
-            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout);
+            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout, leaving.as_mut());
             let Some((stream, input, deadline)) = relayed.await? else { return Ok(()) };
             let stream = Inbound::new(stream, input, is_uploading);
             let mut builder = http1::Builder::new();
             builder.timer(HeadTimer::new(deadline)).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
-            let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+            let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+            tokio::select! {
+                biased;
+                result = connection.as_mut() => return result.map_err(io::Error::other),
+                () = leaving => connection.as_mut().graceful_shutdown(),
+            }
             return connection.await.map_err(io::Error::other);
         }
 
@@ -215,6 +222,7 @@ impl ConnectionHandler {
             result = batch.drive(connection.as_mut()) => return result,
             () = activity.idle(self.head_timeout) => {}
             () = drain => {}
+            () = leaving => {}
         }
 
         connection.as_mut().graceful_shutdown();

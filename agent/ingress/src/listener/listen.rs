@@ -6,6 +6,7 @@ use crate::features::clients::IngressStates;
 use crate::features::mirror::Mirrors;
 use crate::listener::connection::{ConnectionHandler, HANDSHAKE_TIMEOUT};
 use crate::listener::flows::Flows;
+use crate::listener::leaving::{Departure, Leaving};
 use crate::listener::limiter::{ClientLimits, ClientStream, ConnectionLimiter};
 use crate::listener::proxy_protocol::{self, TrustedProxies};
 use crate::listener::quota::Quota;
@@ -115,6 +116,7 @@ impl Server {
             https_port,
             response_counts,
             draining,
+            leaving: Leaving::default(),
         });
 
         let limiter = ConnectionLimiter::new(&limits);
@@ -142,6 +144,11 @@ impl Server {
         self.proxy.draining.send_replace(true);
         self.proxy.draining.closed().await;
         self.limiter.wait_empty().await;
+    }
+
+    /// Closes HTTP connections to a local address between their requests, until the result is dropped.
+    pub fn close_connections_to(&self, address: IpAddr) -> Departure {
+        self.proxy.leaving.begin(address)
     }
 
     /// Watches the listener status.

@@ -5,6 +5,7 @@ pub(crate) mod batch;
 pub(crate) mod connection;
 pub(crate) mod flows;
 pub(crate) mod head_timer;
+pub(crate) mod leaving;
 pub(crate) mod limiter;
 pub(crate) mod listen;
 pub(crate) mod proxy_protocol;

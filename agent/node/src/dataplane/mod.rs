@@ -16,11 +16,13 @@ mod ingress;
 mod node_health;
 mod process;
 mod protocol;
+mod quiesce;
 mod services;
 mod state;
 mod virtual_ip;
 
 pub use process::maybe_run;
+pub use quiesce::quiesce;
 #[cfg(test)]
 pub(super) use {protocol::Update, state::DataPlaneState};
 
@@ -32,6 +34,7 @@ use anyhow::Context as _;
 use client::Client;
 use protocol::{Config, Status};
 use skiff_daemon::debug::{DebugRequest, ProcessReport};
+use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::{self, TaskResult, TaskStatus};
 use skiff_health::observed::{FailingBackend, FailingTask};
 use skiff_proto::fleet::{Responses, Welcome};
@@ -232,7 +235,9 @@ impl Inner {
             }
 
             tasks::report_success();
-            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { poll }, desired.changed()).await;
+            let now = tokio::time::Instant::now();
+            let poll_at = if has_changed { now + POLL_AFTER_CHANGE } else { round_after(now, poll) };
+            let _ = tokio::time::timeout_at(poll_at, desired.changed()).await;
         }
     }
 

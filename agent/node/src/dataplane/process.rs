@@ -148,7 +148,7 @@ async fn run(
 
 async fn maintain(shared: Arc<Shared>) -> TaskResult {
     loop {
-        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+        skiff_daemon::polling::next_round(MAINTENANCE_INTERVAL).await;
         tasks::report(shared.services.lock().await.maintain().await);
     }
 }
@@ -189,6 +189,7 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
                     agents.spawn(serve_agent(stream, shared.clone()));
                 }
                 (protocol::DEBUG, _) => spawn_connection("debug", super::debug::respond(stream)),
+                (protocol::QUIESCE, _) => spawn_connection("server", serve_quiesce(stream, shared.clone())),
                 (protocol::SUCCESSOR, _) => spawn_connection("successor", serve_successor(stream, shared.clone())),
                 _ => {}
             },
@@ -219,6 +220,11 @@ async fn serve_agent(mut agent: UnixStream, shared: Arc<Shared>) -> io::Result<(
         let status = shared.services.lock().await.status(shared.config.clone());
         protocol::write(&mut agent, &status).await?;
     }
+}
+
+async fn serve_quiesce(server: UnixStream, shared: Arc<Shared>) -> anyhow::Result<()> {
+    let proxy = shared.services.lock().await.proxy.clone();
+    super::quiesce::respond(server, &proxy).await
 }
 
 /// If the successor fails before it sends `DRAIN`, nothing changes here.

@@ -20,7 +20,7 @@ pub struct Services {
     table: watch::Sender<Arc<Table>>,
     /// The error while DNS cannot listen.
     dns: Result<Dns, String>,
-    proxy: Arc<skiff_ingress::Server>,
+    pub proxy: Arc<skiff_ingress::Server>,
     /// As last logged.
     listening: ListenerStatus,
     /// None while draining.

@@ -5,7 +5,7 @@ use super::setting::{check_listener, ensure_unused, owners};
 use crate::ServerState;
 use crate::state::virtual_ip::{CLAIM_TIMEOUT, Claims, INTERVAL};
 use anyhow::Context as _;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_objects::ingress;
 use skiff_proto::fleet::VirtualIpClaim;
@@ -57,23 +57,28 @@ fn record(server: &ServerState, address: Option<IpAddr>) -> anyhow::Result<()> {
     Ok(address.map_or(Ok(()), |ip| durable::write(&path, ip.to_string().as_bytes()))?)
 }
 
-/// Waits until another server has taken the address. If none can, the data plane process keeps it for the sites.
+/// Finishes the requests in flight, and waits until another server has taken the address. If none can, the data
+/// plane process keeps it for the sites.
 pub async fn hand_over(server: &ServerState) {
     let state = &server.virtual_ip;
     let Some(ip) = state.get() else { return };
-    state.is_stopping.store(true, Ordering::Relaxed);
 
     // The others no longer poll a removed server, and would regard its machine as foreign.
     let has_failed = server.store.failure().borrow().is_some();
     if has_failed && server.store.members().iter().any(|member| member.id != server.store.id()) {
+        state.is_stopping.store(true, Ordering::Relaxed);
         if let Err(error) = record(server, None) {
             tracing::warn!("cannot release the virtual IP {ip}: {error:#}");
         }
         return;
     }
 
-    let started = Instant::now();
     let is_pending = || state.own.borrow().holds && state.others(ip).values().any(|claim| claim.rank > 0);
+    let quiesce = || (server.options.host.virtual_ip.quiesce)(server.options.data_dir.clone(), ip);
+    let _quiet = OptionFuture::from(is_pending().then(quiesce)).await;
+
+    state.is_stopping.store(true, Ordering::Relaxed);
+    let started = Instant::now();
     while is_pending() && started.elapsed() < HAND_OVER_TIMEOUT {
         sleep(INTERVAL / 4).await;
     }
