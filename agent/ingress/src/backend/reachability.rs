@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// How long the servers may need to suspect a silent node, including an election if it was their leader.
 const SILENCE_REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a running node may need to report that a pod has stopped.
-const REFUSAL_REPORTED_WITHIN: Duration = Duration::from_secs(1);
+pub const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(1);
 /// Requests share the result of a probe for this long.
 const PROBE_LIFETIME: Duration = Duration::from_millis(500);
 
@@ -33,7 +33,7 @@ impl Reachability {
         let (since, kind) = (*self.failing.lock())?;
         let is_silent =
             matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable);
-        Some(since + if is_silent { SILENCE_REPORTED_WITHIN } else { REFUSAL_REPORTED_WITHIN })
+        Some(since + if is_silent { SILENCE_REPORTED_WITHIN } else { EXIT_REPORTED_WITHIN })
     }
 
     /// Returns a recent result, or else that of `probe`. One probe runs at a time.

@@ -7,6 +7,7 @@
 use crate::backend::holds::{self, Hold, HoldOutcome};
 use crate::backend::pool::{BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
 use crate::backend::ramp::Turn;
+use crate::backend::reachability::EXIT_REPORTED_WITHIN;
 use crate::request::response::LocalReply;
 use crate::routing::table::{Backend, BackendProtocol, Table};
 use http::{Method, StatusCode};
@@ -83,7 +84,7 @@ struct History<'a> {
     pod_count: Option<usize>,
     /// The response if no other pod is found.
     failure: Option<LocalReply>,
-    /// Until when the servers may yet report the loss of an unreached pod.
+    /// Until when the servers may yet report the loss of a pod that has failed the request.
     news_due: Option<Instant>,
     must_not_wait: bool,
     has_waited: bool,
@@ -305,6 +306,8 @@ impl<'a> Attempts<'a> {
         };
 
         history.must_not_wait |= self.repeat != Repeat::Always || matches!(error, SendError::TimedOut(_));
+        // The pod may have closed the connection because it is exiting.
+        history.news_due = history.news_due.max(Some(Instant::now() + EXIT_REPORTED_WITHIN));
         if is_excusable && !history.excused.contains(&pod.address) && history.excused.len() < pods_max {
             history.excused.push(pod.address);
         } else {

@@ -271,6 +271,23 @@ async fn a_request_that_cannot_connect_waits_for_the_servers_to_notice() {
 }
 
 #[tokio::test]
+async fn a_read_that_an_exiting_pod_drops_waits_for_the_servers_to_notice() {
+    let site = Site::start(PATHS[0], "120").await;
+    let exiting = Pod::start(1, site.protocol);
+    exiting.accepting.abort();
+    site.set(&[&exiting], None);
+    let read = site.send("GET", "");
+    for _ in 0..2 {
+        drop(soon(exiting.listener.accept()).await);
+    }
+    site.wait_for_waiting(1).await;
+
+    let spare = Pod::start(2, site.protocol);
+    site.set(&[&spare], None);
+    expect(read, "pod 2").await;
+}
+
+#[tokio::test]
 async fn a_last_pod_that_is_wrongly_suspected_keeps_serving() {
     on_each_path(async |site| {
         let pod = Pod::start(1, site.protocol);
