@@ -1,8 +1,10 @@
 """A drain, a rebalance and a shutdown start the replacement before they stop a pod."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+
 from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, is_ready, service, wait_until, web_pod, workload
 
 CLUSTER_IP = "10.43.0.80"
@@ -120,3 +122,49 @@ def test_a_drain_names_what_does_not_serve(bench):
     last = drain(cluster, "s1")
     assert "node s1 is drained" in last.stdout and "no other node can run it" in last.stderr, last
     assert "there is no node" in cluster["s1"].skiff("uncordon", "a9", check=False).stderr
+
+
+@pytest.mark.long
+def test_a_shutdown_honours_a_long_grace_period_and_waits_for_no_spare_that_cannot_come(bench):
+    cluster = Cluster(bench, servers=3, agents=0)
+    pod = slow_pod(3, terminationGracePeriodSeconds=90)
+    container = pod["containers"][0]
+    pod["volumes"].append({"name": "host", "hostPath": {"path": "/var/lib/marks", "type": "DirectoryOrCreate"}})
+    container["volumeMounts"].append({"name": "host", "mountPath": "/marks"})
+    slow_exit = """trap '[ -e /marks/slow ] && sleep 35; touch /marks/clean; exit' TERM"""
+    container["command"][2] = container["command"][2].replace("trap exit TERM", slow_exit)
+    web = workload("Deployment", "web", pod, annotations={"skiff.dev/failover": "spare"})
+    deploy_on(cluster, "s3", web, service("web", CLUSTER_IP))
+
+    cluster["s3"].sh("touch /var/lib/marks/slow")
+    with visitors(cluster) as traffic:
+        cluster["s3"].skiff("node-shutdown", "--grace-period", "1200")
+        traffic.wait_for_successes()
+    assert traffic.failures == []
+    cluster["s3"].sh("test -e /var/lib/marks/clean")
+    cluster.wait_for_pods(1, "web")
+
+    cluster["s3"].power_off()
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda name: cluster[name].skiff("node-shutdown", "--grace-period", "1200"), ["s1", "s2"]))
+    assert all("whose spares do not serve" not in machine.log() for machine in cluster.machines)
+
+
+@pytest.mark.long
+def test_a_recreate_deployment_does_not_run_twice_in_a_drain(bench):
+    cluster = Cluster(bench, agents=1)
+    pod = web_pod()
+    command = pod["containers"][0]["command"]
+    command[2] = command[2].replace("trap exit", "trap 'sleep 7; exit'")
+    deploy_on(cluster, "a1", workload("Deployment", "web", pod, strategy={"type": "Recreate"}))
+
+    with ThreadPoolExecutor() as pool:
+        drained = pool.submit(drain, cluster, "a1")
+
+        def has_drained():
+            assert sum(pod["status"]["phase"] == "Running" for pod in cluster.pods("web").values()) <= 1
+            return drained.done()
+
+        wait_until("the node is drained", has_drained)
+    assert "warning" not in drained.result().stderr
+    assert nodes_of(cluster, "web") == ["s1"]

@@ -8,7 +8,7 @@ use crate::replicaset::ReplicaSets;
 use crate::testing::{World, merge, now, object, owned_by};
 use jiff::{SignedDuration, Timestamp};
 use skiff_json::{Value, json};
-use skiff_types::fencing::SPARE_FOR;
+use skiff_types::fencing::{FAILOVER, SPARE_FOR};
 use skiff_types::meta::format_time;
 use skiff_types::pod_moves::{Cause, MOVE, Move, SHUTTING_DOWN, Stage};
 
@@ -113,6 +113,11 @@ fn a_replica_stops_only_when_its_spare_is_available() {
     check("uncordoned", &[node("a", false), starting(), spare("b", false)], "-spare");
     check("scaled down", &[workload("ReplicaSet", "web", 0), starting(), spare("b", false)], "-web-1 -spare");
     check("the original is gone", &[terminating(starting()), spare("b", true)], "");
+
+    let exclusive = with(drained(Stage::Released, 1), json!({"metadata": {"annotations": {FAILOVER: "wait"}}}));
+    let stuck = with(exclusive.clone(), json!({"metadata": {"deletionTimestamp": format_time(ago(30))}}));
+    check("it must not run twice, and is stopping", &[terminating(exclusive)], "");
+    check("it does not stop", &[stuck], "+web-");
 }
 
 #[test]

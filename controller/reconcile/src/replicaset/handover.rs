@@ -4,11 +4,13 @@
 use super::members::ReplicaSetState;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
+use crate::failover::{Policy, Wait, policy};
 use crate::moves::destinations;
 use crate::moves::request::{self, POLL};
 use crate::{parent, pods};
 use jiff::SignedDuration;
 use skiff_types::bug;
+use skiff_types::fencing::Failover;
 use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
@@ -26,6 +28,8 @@ const START_MARGIN: SignedDuration = SignedDuration::from_mins(2);
 const ORIGINAL_START_MAX: SignedDuration = SignedDuration::from_mins(7);
 /// How long the client of a drain has to repeat its eviction, which carries its own grace period.
 const EVICTION_WAIT: SignedDuration = SignedDuration::from_secs(15);
+/// A pod that outlasts its grace period by this much is stuck, as on a lost node.
+const KILL_MAX: SignedDuration = SignedDuration::from_secs(30);
 
 /// The pods of one replica during a move, without those on lost nodes.
 pub(super) struct Handover<'a> {
@@ -34,6 +38,22 @@ pub(super) struct Handover<'a> {
     pub spares: Vec<&'a Pod>,
     /// The set's pods that have ended.
     pub terminated: &'a [Arc<Pod>],
+}
+
+/// Counts the moved pods that must not run twice and have not stopped yet, whose replacements therefore wait. A
+/// replicated volume keeps the two apart by itself.
+pub(super) fn still_stopping(context: &Context<'_>, pods: &[Arc<Pod>], plan: &mut Plan) -> usize {
+    let mut count = 0;
+    for pod in pods.iter().filter(|pod| pod.moving.is_some() && !pod.is_finished()) {
+        let deadline = pod.deleted.map(|deleted| after(deleted, KILL_MAX)).filter(|deadline| *deadline > context.now);
+        let Some(deadline) = deadline.filter(|_| !context.view.uses_replicated(pod)) else { continue };
+
+        if matches!(policy(context.view, Failover::Wait, pod), Policy::Fence | Policy::Wait(Wait::NotOptedIn)) {
+            plan.requeue_at(deadline);
+            count += 1;
+        }
+    }
+    count
 }
 
 impl ReplicaSetState<'_> {

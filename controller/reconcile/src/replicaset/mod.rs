@@ -104,6 +104,7 @@ impl ReplicaSetState<'_> {
         let terminating = claimed.iter().filter(|pod| pod.is_deleting() && !pod.is_finished()).count();
         let terminated: Vec<_> =
             claimed.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).cloned().collect();
+        let stopping = handover::still_stopping(context, &claimed, &mut plan);
         let is_counted = |pod: &Pod| pods::is_active(pod) || bug!("finished_pods_count") && !pod.is_deleting();
         let mut replicas = Replica::group(claimed.into_iter().filter(|pod| is_counted(pod)).collect());
         let active: Vec<_> = replicas.iter().map(|replica| replica.serving().clone()).collect();
@@ -111,7 +112,8 @@ impl ReplicaSetState<'_> {
         if !self.parent.is_deleting() {
             let desired = spec.replicas.unwrap_or(1).max(0) as usize;
             if active.len() < desired && !(bug!("last_pod_not_made") && active.len() + 1 == desired) {
-                self.create(context, desired - active.len(), (&terminated, &active), &mut plan);
+                let missing = (desired - active.len()).saturating_sub(stopping);
+                self.create(context, missing, (&terminated, &active), &mut plan);
                 replacement::replace_moved(context, self.parent, &mut plan);
             } else {
                 self.remove(context.view, &mut replicas, active.len().saturating_sub(desired), &mut plan);
