@@ -31,7 +31,7 @@ pub const BUGS: &[(&str, Play, u64)] = &[
     ("look_again_forgotten", Jobs, 5),
     ("members_that_stumble_go", Members, 5),
     ("moved_before_the_lease_ends", Members, 3),
-    ("moved_before_the_spare_serves", Anything, 1),
+    ("moved_before_the_spare_serves", Anything, 2),
     ("news_lost_while_busy", Anything, 3),
     ("not_fenced", Anything, 3),
     ("old_versions_overwrite", Anything, 2),

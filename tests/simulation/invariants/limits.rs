@@ -56,7 +56,7 @@ impl Limits {
 
     /// Checks that a new pod was within quota.
     fn quota(&mut self, view: &View, pod: &Key, now_ms: i64) -> Result<(), Violation> {
-        // A suspected or moving pod leaves its share to its spare, and one that is stuck terminating to its replacement.
+        // A suspected or moving pod leaves its share to its spare, and one stuck terminating to its replacement.
         let created = view.pods.get(pod).and_then(|pod| pod.created);
         let is_overdue = |pod: &Pod| pod.deleted.is_some() && pod.deleted <= created;
         let is_released = |pod: &Pod| {

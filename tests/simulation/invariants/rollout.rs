@@ -145,7 +145,9 @@ impl Rollouts {
         let ready = living().filter(|pod| pod.is_ready()).count() as i32;
         // A plan from before the last change may still be in flight.
         let known = self.spec_changed_ms.get(uid).is_none_or(|at| now_ms - at > PLAN_MS);
-        if known && total == replicas && living().count() as i32 == replicas && ready >= replicas {
+        // A pod that its set is about to delete does not make up for one that another set has lost.
+        let is_full = |set: &ReplicaSet| pods(view, set).filter(|pod| is_active(pod)).count() as i32 == set.replicas;
+        if known && total == replicas && sets(view, deployment).all(is_full) && ready >= replicas {
             self.max.insert(uid.to_owned(), replicas);
             self.fully_available.insert(uid.to_owned());
         }
