@@ -28,6 +28,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::VirtualIpFailing => "virtual-ip",
         Kind::CertificateExpiring => "certificate",
         Kind::TaskFailing => "tasks",
+        Kind::RebootStopped => "reboot",
         _ => AVAILABILITY,
     }
 }

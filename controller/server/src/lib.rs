@@ -47,6 +47,7 @@ mod manifests;
 mod membership;
 mod messaging;
 mod nodes;
+pub mod reboots;
 mod rollouts;
 mod scheduling;
 pub mod settings;

@@ -135,6 +135,7 @@ pub enum Kind {
     NotBackedUp,
     AlertsFailing,
     TaskFailing,
+    RebootStopped,
     NotObserved,
     /// A kind of a later release.
     #[serde(other)]

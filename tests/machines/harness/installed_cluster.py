@@ -1,5 +1,6 @@
 """A cluster that `skiff install` has set up on machines with systemd, so that its machines can reboot."""
 
+import contextlib
 import re
 import subprocess
 
@@ -10,10 +11,10 @@ from harness.systemd_machine import SystemdMachine
 class InstalledCluster(Cluster):
     """Servers s1, s2, ... and agents a1, a2, ..., with IMAGE imported. Clients talk to s1."""
 
-    def __init__(self, bench, servers=3, agents=0, server_flags=()):
+    def __init__(self, bench, servers=3, agents=0, server_flags=(), kind=SystemdMachine):
         self.bench = bench
-        self.servers = [bench.boot(f"s{n + 1}", SystemdMachine) for n in range(servers)]
-        self.agents = [bench.boot(f"a{n + 1}", SystemdMachine) for n in range(agents)]
+        self.servers = [bench.boot(f"s{n + 1}", kind) for n in range(servers)]
+        self.agents = [bench.boot(f"a{n + 1}", kind) for n in range(agents)]
         self.machines = self.servers + self.agents
 
         first = self.servers[0]
@@ -31,11 +32,17 @@ class InstalledCluster(Cluster):
         """Runs a command on the operator's machine."""
         return self.bench.run("env", f"KUBECONFIG={self.kubeconfig}", BINARY, *arguments, timeout=timeout, **options)
 
+    @contextlib.contextmanager
     def spawn_skiff(self, *arguments):
-        """Like `skiff`, but returns the running process."""
+        """Like `skiff`, but yields the running process, and kills it at the end of the block."""
         command = ["nsenter", "--target", str(self.bench.pid), "--net", BINARY, *arguments]
         environment = {**ENVIRONMENT, "KUBECONFIG": str(self.kubeconfig)}
-        return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        with subprocess.Popen(command, env=environment, **output) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
 
     def boots(self):
         """How often each machine has booted, in the order of `machines`."""

@@ -4,8 +4,10 @@ mod backup_file;
 mod backup_hooks;
 mod backup_mounts;
 mod backup_pause;
+mod reboot;
 mod replicated;
 mod replicated_moves;
+mod sole_node;
 mod storage;
 mod upgrade;
 mod volume_moves;
@@ -39,6 +41,7 @@ pub(crate) fn routes(
 
     upgrade::router(dataplane)
         .merge(backups)
+        .merge(reboot::routes())
         .merge(replicated::routes(replicated.clone()))
         .merge(replicated_moves::routes(data_dir, replicated, pods.volume_moves()))
         .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))

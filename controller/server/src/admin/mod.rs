@@ -8,7 +8,7 @@ pub mod upgrade;
 
 use crate::credentials::token_keys;
 use crate::messaging::response::error_response;
-use crate::{ServerState, alerts, backup, settings, storage, volumes};
+use crate::{ServerState, alerts, backup, reboots, settings, storage, volumes};
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
@@ -49,6 +49,7 @@ async fn route(server: Arc<ServerState>, request: Request<Body>) -> Result<Respo
         Some("alerts") => alerts::handle(&server, request).await,
         Some("backup") => backup::handle(server, request).await,
         Some("debug") => debug::handle(&server, request).await,
+        Some("reboot") => reboots::handle(&server, request).await,
         Some("settings") => settings::sync::handle(&server).await,
         Some("storage") => storage::handle(&server, request).await,
         Some("token-keys") => token_keys::handle(server, request).await,

@@ -10,8 +10,10 @@ pub type Values = BTreeMap<String, Vec<String>>;
 
 pub const CLUSTER_CIDR: &str = "cluster-cidr";
 pub const SERVICE_CIDR: &str = "service-cidr";
-/// The only setting that running servers apply.
 pub const VIRTUAL_IP: &str = "virtual-ip";
+pub const REBOOT_WINDOW: &str = "reboot-window";
+/// The settings that running servers apply.
+pub const APPLIED_AT_ONCE: [&str; 2] = [VIRTUAL_IP, REBOOT_WINDOW];
 
 /// The syntax of a value, which decides whether two spellings are equal.
 #[derive(Clone, Copy, PartialEq)]
@@ -59,6 +61,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("node-monitor-grace-period", Syntax::Duration),
     setting("node-suspicion-timeout", Syntax::Duration),
     setting("stateful-failover", Syntax::Text),
+    setting(REBOOT_WINDOW, Syntax::Text),
     setting("no-anonymous", Syntax::Text),
     setting("enable-admission-plugins", Syntax::Set),
     setting("oidc-issuer-url", Syntax::Text),

@@ -34,6 +34,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
     let disk = measurements.disk.borrow().clone().map(|disk| disk.with_writes(writes.pending, writes.recent));
 
     let mut problems = server.alert_problems.borrow().clone();
+    problems.extend(server.reboots.problem.borrow().clone().filter(|_| is_leader));
     if is_leader && !view.storage_machines().is_empty() {
         problems.extend(storage_problem(server, now));
     }

@@ -3,7 +3,7 @@
 //! A flag that differs from the record is either the operator's change or a leftover from before a change on another
 //! server. The flags of the server's previous start distinguish the two.
 
-use crate::config::flags::{Flags, SETTINGS, Setting, Syntax, VIRTUAL_IP, Values};
+use crate::config::flags::{APPLIED_AT_ONCE, Flags, SETTINGS, Setting, Syntax, Values};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -104,7 +104,8 @@ pub fn differences(record: &Record, running: &Values, flags: &Flags) -> Vec<Stri
         let cluster = flags.describe(setting, values);
         let flag_values = setting.of(&flags.given);
 
-        if setting.flag != VIRTUAL_IP && !flags.is_same(setting, setting.of(running), setting.of(&wanted)) {
+        let needs_restart = !APPLIED_AT_ONCE.contains(&setting.flag);
+        if needs_restart && !flags.is_same(setting, setting.of(running), setting.of(&wanted)) {
             Some(format!("the cluster now has {cluster}: restart this server to apply it"))
         } else if flags.is_same(setting, flag_values, values) {
             None

@@ -3,7 +3,7 @@
 use super::decide::{self, Record};
 use super::in_use;
 use super::local::LocalCopy;
-use crate::config::flags::{SETTINGS, VIRTUAL_IP, Values};
+use crate::config::flags::{REBOOT_WINDOW, SETTINGS, VIRTUAL_IP, Values};
 use crate::messaging::events;
 use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
@@ -68,6 +68,8 @@ async fn synchronize(server: &ServerState) -> anyhow::Result<LocalCopy> {
     copy.record.extend(record);
     copy.given.clone_from(&flags.given);
     virtual_ip::setting::apply(server, copy.virtual_ip())?;
+    let reboot_window = copy.record.get(REBOOT_WINDOW).map(|entry| entry.values.concat());
+    server.reboots.window.send_replace(reboot_window.unwrap_or_default());
     if before.as_ref() != Some(&copy) {
         copy.write(&server.files)?;
     }

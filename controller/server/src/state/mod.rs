@@ -7,6 +7,7 @@ pub mod images;
 pub mod issuer;
 pub mod key_records;
 pub mod keyring;
+pub mod reboots;
 pub mod virtual_ip;
 
 use crate::config::files::ServerFiles;
@@ -78,6 +79,7 @@ pub(crate) struct ServerState {
     pub certificate_expiries: watch::Sender<BTreeMap<Key, jiff::Timestamp>>,
     pub traffic: Arc<skiff_fleet::traffic::Traffic>,
     pub elections: elections::Elections,
+    pub reboots: reboots::Reboots,
     /// Notified when `skiff recover` asks this server to continue alone.
     pub recovery: tokio::sync::Notify,
     /// The server does not exit while a read guard is held.

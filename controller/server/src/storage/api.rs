@@ -64,8 +64,8 @@ async fn change(server: &ServerState, request: Request) -> Result<Vec<String>> {
         }
         (Request::CheckStop { .. }, None) => return Ok(Vec::new()),
         (_, None) => bail!("replicated storage is not enabled; see `skiff storage status`"),
-        (Request::CheckStop { node }, Some(spec)) => {
-            return check_stop(server, &spec, &node).await.map(|()| Vec::new());
+        (Request::CheckStop { node }, Some(_)) => {
+            return guards::objection_to_stop(server, &node).await?.map_or(Ok(Vec::new()), |reason| bail!(reason));
         }
         (Request::Disable { dry_run }, Some(spec)) => {
             check_unused(server, &current_world(server, spec.clone()).await?)?;
@@ -210,15 +210,4 @@ fn check_unused(server: &ServerState, world: &World) -> Result<()> {
         orphans.join(", ")
     );
     Ok(())
-}
-
-async fn check_stop(server: &ServerState, spec: &Spec, node: &str) -> Result<()> {
-    if spec.phase != Phase::Running || !spec.has_daemon_on(node) {
-        return Ok(());
-    }
-
-    match guards::observe(server, spec.clone()).await.objection(node) {
-        Some(objection) => bail!("{objection}"),
-        None => Ok(()),
-    }
 }

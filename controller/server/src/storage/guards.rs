@@ -112,6 +112,26 @@ async fn round(server: &ServerState, client: &Client, is_unhealthy: bool) -> Res
     })
 }
 
+async fn running_spec(server: &ServerState) -> Result<Option<Spec>> {
+    Ok(stored::load(&server.client()?).await?.map(|(spec, _)| spec).filter(|spec| spec.phase == Phase::Running))
+}
+
+/// Why replicated storage cannot spare a machine now.
+pub async fn objection_to_stop(server: &ServerState, node: &str) -> Result<Option<String>> {
+    let Some(spec) = running_spec(server).await?.filter(|spec| spec.has_daemon_on(node)) else { return Ok(None) };
+    Ok(observe(server, spec).await.objection(node).map(|objection| objection.to_string()))
+}
+
+/// `None` once replicated storage has all its copies, so that it could lose any one machine.
+pub async fn missing_copies(server: &ServerState) -> Result<Option<String>> {
+    let Some(spec) = running_spec(server).await? else { return Ok(None) };
+    let Maintenance { spec, ceph, .. } = observe(server, spec).await;
+
+    let ceph = ceph.map_err(|error| anyhow::anyhow!("the state of replicated storage is unknown: {error}"))?;
+    let is_short = spec.daemons().any(|daemon| ceph.reason_to_stay(&spec, &daemon.node).is_some());
+    Ok(is_short.then(|| "replicated storage lacks a copy or a monitor; see `skiff storage status`".into()))
+}
+
 /// Collects what the decision needs, from Ceph and the machines themselves.
 pub async fn observe(server: &ServerState, spec: Spec) -> Maintenance {
     let observed = timeout(CALL_TIMEOUT, machines::call_any::<CephState>(server, &spec, "observe", &Value::Null)).await;

@@ -13,5 +13,5 @@ mod task;
 pub(crate) use api::handle;
 pub(crate) use failover::run as fail_over;
 pub(crate) use faults::run as watch_machines;
-pub(crate) use guards::run as guard_drains;
+pub(crate) use guards::{missing_copies, objection_to_stop, run as guard_drains};
 pub(crate) use task::{metrics, run};

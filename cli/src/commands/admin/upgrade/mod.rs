@@ -97,6 +97,7 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
 
     let lock = UpgradeLock::acquire(&api, options.progress).await?;
     let rollout = async {
+        super::reboot::ensure_none(&api).await?;
         let targets = list_targets(&api, &servers, &binaries, &options).await?;
         if targets.iter().any(Target::is_pending) {
             stored_objects::report(&api, &binaries, options.progress).await;

@@ -1,0 +1,148 @@
+//! Serves `skiff reboot`. Any server reports the latest run, and only the leader changes it.
+
+use super::plan::{self, Plan};
+use super::record::{Cancel, Run, Selection};
+use super::{stored, survey, unattended};
+use crate::ServerState;
+use crate::messaging::relay;
+use anyhow::{Context as _, Result, bail, ensure};
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::response::{IntoResponse as _, Response};
+use http::Method;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use skiff_api::status::Status;
+
+/// `GET` returns an [`Overview`]. `POST` takes a [`Request`], and returns one too.
+pub const PATH: &str = "/skiff/admin/reboot";
+/// Like a `POST` to [`PATH`], but not forwarded again.
+const FORWARDED: &str = "/skiff/admin/reboot/forwarded";
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Request {
+    /// If a run with this selection is in progress, the response has that run and no plan.
+    Start {
+        selection: Selection,
+        timeout_seconds: u64,
+        dry_run: bool,
+    },
+    Resume,
+    Cancel,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Overview {
+    pub run: Option<Run>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Plan>,
+    /// The current or next opening of the maintenance window.
+    pub window: Option<std::ops::Range<Timestamp>>,
+}
+
+pub(crate) async fn handle(server: &ServerState, request: http::Request<Body>) -> Result<Response, Status> {
+    let unavailable = |error| Status::service_unavailable(format!("{error:#}"));
+    if !*server.is_ready.borrow() {
+        return Err(Status::service_unavailable("this server is starting; try again"));
+    }
+
+    let (head, body) = request.into_parts();
+    let leadership = server.store.leadership().borrow().clone();
+
+    match (head.method, head.uri.path()) {
+        (Method::GET, PATH) | (Method::POST, survey::PROBE) => {
+            let (run, _) = stored::read(server).await.map_err(unavailable)?;
+            Ok(Json(Overview { run, plan: None, window: unattended::opening(server) }).into_response())
+        }
+        (Method::POST, PATH | FORWARDED) if leadership.is_leader() => {
+            let body =
+                to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
+            let request = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
+
+            let overview = change(server, &request, leadership.term).await;
+            Ok(Json(overview.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?).into_response())
+        }
+        (Method::POST, path @ (PATH | FORWARDED)) => {
+            let leader = server.store.members().into_iter().find(|member| Some(member.id) == leadership.leader);
+            let leader = leader.filter(|_| path == PATH).context("the servers are electing a leader; try again");
+            relay::to_server(server, &leader.map_err(unavailable)?.name, survey::USER, FORWARDED, body).await
+        }
+        _ => Err(Status::no_such_resource()),
+    }
+}
+
+/// The write is fenced, because another leader's task would not notice it.
+async fn change(server: &ServerState, request: &Request, term: u64) -> Result<Overview> {
+    ensure!(server.options.controllers, "the leader runs with --no-controllers, so nothing would carry out a reboot");
+
+    loop {
+        let (latest, revision) = stored::read(server).await?;
+        let history = latest.as_ref().map(|run| run.history.clone()).unwrap_or_default();
+
+        let (run, plan) = match (request, latest.filter(|run| !run.is_over)) {
+            (Request::Start { selection, dry_run, .. }, Some(run)) => return join(run, selection, *dry_run),
+            (Request::Start { selection, timeout_seconds, dry_run }, None) => {
+                let choice = select(server, selection).await?;
+                let run = plan::new_run(server, selection.clone(), choice.machines, history);
+                let plan = Some(plan::describe(server, &run, choice.unknown.into_values().collect()).await?);
+                if *dry_run || run.machines.is_empty() {
+                    return Ok(Overview { plan, ..Overview::default() });
+                }
+                (Run { timeout_seconds: *timeout_seconds, ..run }, plan)
+            }
+            (Request::Resume | Request::Cancel, None) => bail!("no reboot is in progress; see `skiff reboot --status`"),
+            (Request::Resume, Some(run)) => (Run { stop: None, ..run }, None),
+            (Request::Cancel, Some(run)) => {
+                let cancel = run.stop.as_ref().map(|_| Cancel::AtOnce).or(run.cancel).or(Some(Cancel::AfterMachine));
+                (Run { stop: None, cancel, ..run }, None)
+            }
+        };
+
+        if stored::write(server, &run, revision, Some(term)).await? {
+            tracing::info!(?request, "accepted a request of `skiff reboot`");
+            server.reboots.changed.notify_one();
+            return Ok(Overview { run: Some(run), plan, window: None });
+        }
+    }
+}
+
+fn join(run: Run, selection: &Selection, dry_run: bool) -> Result<Overview> {
+    if run.selection == *selection && run.cancel.is_none() && !dry_run {
+        return Ok(Overview { run: Some(run), ..Overview::default() });
+    }
+
+    let names = skiff_health::text::names(run.machines.iter().map(|machine| machine.name.as_str()));
+    let state = if run.stop.is_some() { "has stopped" } else { "is in progress" };
+    bail!(
+        "a reboot of {names} {state}; see it with `skiff reboot --status`, follow it to its end with \
+         `skiff reboot --resume`, or end it with `skiff reboot --cancel`"
+    )
+}
+
+/// Fails unless every selected machine can be rebooted.
+async fn select(server: &ServerState, selection: &Selection) -> Result<plan::Choice> {
+    let mut nodes = survey::node_names(&server.view.read());
+    if let Selection::Named(names) = selection {
+        if let Some(name) = names.iter().find(|name| !nodes.contains(name)) {
+            bail!("there is no node {name:?}; see `skiff get nodes`");
+        }
+        nodes.retain(|name| names.contains(name));
+    }
+
+    let choice = plan::choose(selection, survey::statuses(server, nodes).await);
+    let rejected: Vec<_> = choice.rejected.values().map(String::as_str).collect();
+    ensure!(rejected.is_empty(), "nothing was rebooted, because {}", rejected.join("; "));
+
+    // Each machine is checked at its turn. Checking one now reports most objections without a wait.
+    let voters = survey::voters(server);
+    let sample = choice.machines.iter().max_by_key(|machine| voters.contains(&machine.name));
+    if let Some(machine) = sample
+        && let Some(objection) = survey::objection(server, &machine.name).await?
+    {
+        bail!("nothing was rebooted, because {objection}");
+    }
+    Ok(choice)
+}

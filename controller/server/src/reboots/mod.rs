@@ -1,0 +1,26 @@
+//! Reboots machines one at a time, for `skiff reboot` and in the maintenance window.
+//!
+//! The leader advances a run that is in the store, so the run outlasts the command, the leader and the leader's
+//! machine. See `docs/decisions/0061-rolling-reboots.md`.
+
+mod api;
+mod decide;
+mod plan;
+mod pods;
+mod record;
+mod spreading;
+mod stored;
+mod survey;
+mod task;
+mod turn;
+mod unattended;
+mod window;
+
+pub(crate) use api::handle;
+pub use api::{Overview, PATH, Request};
+pub use plan::Plan;
+pub use pods::PlannedMachine;
+pub use record::{Machine, Run, Selection, Step, Stop};
+pub(crate) use stored::stop_after_restore;
+pub(crate) use task::run;
+pub use window::{InvalidWindow, Window};

@@ -1,0 +1,212 @@
+"""`skiff reboot` when something is in the way, on small clusters, and in the maintenance window."""
+
+import json
+import time
+
+import pytest
+
+from harness.bench import BINARY, Cluster, Traffic, wait_until, web_pod, workload
+from harness.installed_cluster import InstalledCluster
+from harness.receiver import Receiver
+from harness.systemd_machine import SystemdMachine
+from harness.tools import require_variable
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+
+def rejection(cluster, *arguments):
+    done = cluster.skiff(*arguments, check=False)
+    assert done.returncode != 0, done.stdout
+    return done.stderr
+
+
+def latest_run(cluster):
+    return cluster.get("/skiff/admin/reboot")["run"]
+
+
+def problem_kinds(cluster):
+    return [problem["kind"] for problem in cluster.get("/skiff/health")["problems"]]
+
+
+def apply_database(cluster, node):
+    """One pod with a local volume on this node."""
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    pod = web_pod(prefer=node)
+    pod["volumes"] = [{"name": "scratch", "persistentVolumeClaim": {"claimName": "data"}}]
+    cluster.apply(
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim},
+        workload("StatefulSet", "db", pod),
+    )
+    assert cluster.wait_for_pods(1, "db")["db-0"]["spec"]["nodeName"] == node
+
+
+def block_drain(cluster, node):
+    """Lasts until the PodDisruptionBudget web is deleted."""
+    cluster.apply(workload("StatefulSet", "web", web_pod(prefer=node)))
+    cluster.wait_for_pods(1, "web")
+    cluster.kubectl("create", "poddisruptionbudget", "web", "--selector=app=web", "--min-available=1")
+
+
+def test_the_run_outlasts_its_command_and_the_only_server(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=2)
+    apply_database(cluster, "a1")
+    cluster.kubectl("cordon", "a2")
+    exclusive = web_pod()
+    exclusive["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": 8080}]
+    cluster.apply(workload("Deployment", "port", exclusive, replicas=2))
+    cluster.wait_for_pods(2, "port")
+
+    plan = cluster.skiff("reboot", "--all", "--dry-run").stdout
+    assert "default/db-0, because only its node has the volume" in plan and "the API and failover" in plan
+    assert plan.count("no other node has room for it") == 2
+    assert "no machine is known to need" in cluster.skiff("reboot", "--needed").stdout
+    assert 'no node "a9"' in rejection(cluster, "reboot", "a1", "a9")
+    assert "no reboot is in progress" in rejection(cluster, "reboot", "--cancel")
+    assert "cluster-admin" in rejection(cluster, "reboot", "a1", "--kubeconfig", tenant_kubeconfig(cluster))
+    assert latest_run(cluster) is None
+
+    with cluster.spawn_skiff("reboot", "--all", "--timeout=2m"):
+        wait_until("the run is stored", lambda: latest_run(cluster))
+    assert "is in progress" in rejection(cluster, "reboot", "a2")
+
+    wait_until("the first machine reboots without the command", lambda: cluster["a1"].boots == 2)
+    assert "rebooted 3 machines" in cluster.skiff("reboot", "--all").stdout
+    assert cluster.boots() == [2, 2, 2] and cluster.cordoned() == ["a2"]
+    cluster.wait_for_pods(1, "db")
+    cluster.wait_for_pods(2, "port")
+    assert "for the reboot, about" in cluster.skiff("reboot", "a1", "--dry-run").stdout
+
+
+def tenant_kubeconfig(cluster):
+    """An administrator of the namespace default."""
+    cluster.kubectl("create", "rolebinding", "tenant", "--clusterrole=admin", "--serviceaccount=default:default")
+    config = json.loads(cluster.kubectl("config", "view", "--raw", "-o", "json").stdout)
+    config["users"][0]["user"] = {"token": cluster.kubectl("create", "token", "default").stdout.strip()}
+    path = cluster.bench.dir / "tenant.kubeconfig"
+    path.write_text(json.dumps(config))
+    return path
+
+
+def test_a_blocked_drain_and_a_machine_that_does_not_return_stop_the_run(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=2)
+    first = cluster["a1"]
+    block_drain(cluster, "a1")
+
+    assert "a1 could not be drained" in rejection(cluster, "reboot", "a1", "--timeout=5s")
+    assert not cluster.cordoned()
+    assert "a1 was not rebooted" in cluster.skiff("reboot", "--cancel").stdout
+    cluster.kubectl("delete", "poddisruptionbudget", "web")
+
+    first.returns_from_reboot = False
+    with Receiver(bench) as receiver:
+        receiver.add_to(cluster)
+        assert "a1 did not return" in rejection(cluster, "reboot", "a1", "a2", "--timeout=25s")
+        wait_until("it is a problem", lambda: "RebootStopped" in problem_kinds(cluster))
+        wait_until("it is an alert", lambda: "reboot --resume" in json.dumps(receiver.messages()), 120)
+    assert cluster.boots() == [1, 1, 1] and cluster.cordoned() == ["a1"]
+
+    first.boot()
+    assert "rebooted 2 machines" in cluster.skiff("reboot", "--resume").stdout
+    assert cluster.boots() == [1, 2, 2] and not cluster.cordoned()
+    wait_until("the problem is over", lambda: "RebootStopped" not in problem_kinds(cluster))
+
+
+def test_the_window_reboots_a_single_machine_once_and_only_while_it_is_open(bench):
+    def window(hours_from_now):
+        return time.strftime("daily %H:%M 2h UTC", time.gmtime(time.time() + hours_from_now * 3600))
+
+    cluster = InstalledCluster(bench, servers=1, server_flags=("--reboot-window", window(3)))
+    machine = cluster["s1"]
+    apply_database(cluster, "s1")
+    assert "no time zone" in machine.skiff("install", "server", "--reboot-window=Sat 03:00 2h Mars", check=False).stderr
+
+    # It needs a reboot again after every boot.
+    unit = "[Service]\nExecStart=touch /run/reboot-required\n[Install]\nWantedBy=multi-user.target\n"
+    (machine.root / "etc/systemd/system/needy.service").write_text(unit)
+    machine.sh("systemctl enable --now needy; systemctl restart skiff-server")
+    wait_until("it needs a reboot", lambda: "reboot s1" in cluster.skiff("reboot", "--needed", "--dry-run").stdout)
+    assert latest_run(cluster) is None and "window: from" in cluster.skiff("reboot", "--status").stdout
+
+    # The reboot may end this command.
+    machine.skiff("install", "server", "--reboot-window", window(-1), check=False)
+    run = wait_until("the run is over", lambda: (run := latest_run(cluster)) and run["isOver"] and run, 240)
+    cluster.wait_for_pods(1, "db")
+
+    # A leader looks for such machines as soon as it starts.
+    machine.sh("systemctl restart skiff-server")
+    wait_until("it needs one again", lambda: "reboot s1" in cluster.skiff("reboot", "--needed", "--dry-run").stdout)
+    assert latest_run(cluster) == run and cluster.boots() == [2] and not cluster.cordoned()
+
+
+def test_no_machine_starts_after_the_window_has_closed(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    block_drain(cluster, "a1")
+    for machine in cluster.machines:
+        machine.sh("touch /run/reboot-required")
+
+    opened = time.time() // 60 * 60 - 60
+    closes = time.time() + 30
+    window = time.strftime(f"daily %H:%M {closes - opened:.0f}s UTC", time.gmtime(opened))
+    cluster["s1"].skiff("install", "server", "--reboot-window", window)
+    wait_until("the first machine is being drained", lambda: cluster.cordoned() == ["a1"])
+    wait_until("the window has closed", lambda: time.time() > closes + 1)
+
+    cluster.kubectl("delete", "poddisruptionbudget", "web")
+    wait_until("the run is over", lambda: latest_run(cluster)["isOver"], 240)
+    assert cluster.boots() == [1, 2] and "s1 was not rebooted" in cluster.skiff("reboot", "--status").stdout
+
+
+def test_upgrades_older_agents_and_recoveries_hold_a_run_up(bench):
+    cluster = InstalledCluster(bench, servers=2, agents=1)
+    server = cluster["s1"]
+    block_drain(cluster, "a1")
+
+    old = bench.boot("old")
+    address = f"{server.address}:6443"
+    old.start("agent", "--server", address, "--token", cluster.token(), binary=require_variable("SKIFF_RELEASE_0_3"))
+    cluster.wait_for_agent(old)
+    assert "node old cannot be rebooted: its agent runs an older release" in rejection(cluster, "reboot", "--all")
+    assert "node old is left out" in cluster.skiff("reboot", "--needed").stdout
+    old.power_off()
+    cluster.kubectl("delete", "node", "old")
+
+    # An upgrade renews its Lease, and one that was killed leaves it behind.
+    metadata = {"name": "skiff-upgrade", "namespace": "kube-system"}
+    cluster.apply({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata})
+    lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/skiff-upgrade"
+    with Traffic(bench.pid, lambda: cluster.patch(lease, {"spec": {"holderIdentity": str(time.time())}}), 0.5):
+        assert "`skiff upgrade` is running" in rejection(cluster, "reboot", "a1")
+    cluster.skiff("reboot", "a1", "--dry-run")
+    cluster.kubectl("delete", "--raw", lease)
+
+    with cluster.spawn_skiff("reboot", "a1") as command:
+        wait_until("the machine is being drained", lambda: cluster.cordoned() == ["a1"])
+        assert "machines are being rebooted" in rejection(cluster, "upgrade", "--binary", BINARY)
+
+        cluster["s2"].power_off()
+        server.sh("systemctl stop skiff-server; skiff recover --yes; systemctl start skiff-server")
+        assert "the cluster was restored or recovered" in command.communicate(timeout=120)[0]
+        assert command.returncode == 1
+
+    cluster.skiff("reboot", "--cancel")
+    assert cluster.boots() == [1, 1, 1] and not cluster.cordoned()
+
+
+def test_a_node_that_shares_its_machine_is_never_rebooted(bench):
+    def reason(*flags):
+        done = machine.skiff("reboot", "--all", *flags, check=False)
+        assert done.returncode != 0 and "nothing was rebooted" in done.stderr, done.stdout + done.stderr
+        return done.stderr
+
+    by_hand = Cluster(bench, servers=1, agents=0, kind=SystemdMachine)
+    machine = by_hand["s1"]
+    by_hand.wait_for_agent(machine)
+    assert "not started by the unit" in reason()
+    machine.stop()
+
+    machine.skiff("install", "server")
+    wait_until("the installed node could reboot", lambda: machine.skiff("reboot", "--all", "--dry-run"))
+    machine.run("env", "KUBECONFIG=/root/up", BINARY, "up", "--agents=1", "--dir=/var/lib/up")
+    assert "may share its machine" in reason("--kubeconfig=/var/lib/up/kubeconfig")
+    assert "shares its machine with another" in reason("--kubeconfig=/var/lib/skiff/server/admin.kubeconfig")
+    assert machine.boots == 1
