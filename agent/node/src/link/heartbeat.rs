@@ -3,8 +3,6 @@
 use super::failures::StreamFailures;
 use super::stale::Lag;
 use super::{Link, RETRY};
-use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::TcpUserTimeout;
 use parking_lot::Mutex;
 use skiff_client::grpc;
 use skiff_daemon::polling::round_after;
@@ -24,8 +22,6 @@ use tonic::transport::Channel;
 const BEAT_EVERY: Duration = Duration::from_millis(250);
 const BEAT_MIN_MS: u64 = 50;
 const BEAT_MAX_MS: u64 = 1000;
-/// After this long without a response from the server's machine, the agent connects again.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
 /// About twice the time within which a server sends an idle node its revision, which also grows with the cluster.
 const STALE_AFTER_BEATS: u64 = 10;
 /// Maximum number of heartbeats awaiting a response.
@@ -53,26 +49,6 @@ impl SendTimes {
 }
 
 impl Link {
-    /// Heartbeats are written all the time, so TCP notices a lost server as soon as frequent pings would, and those
-    /// would wake both sides.
-    fn heartbeat_channel(&self, addr: &str) -> anyhow::Result<Channel> {
-        let inner = &self.inner;
-        if self.is_in_drill() || inner.gateway.target(addr, &inner.servers.borrow()).is_some() {
-            return self.channel(addr);
-        }
-
-        let addr = addr.to_owned();
-        let tls = skiff_identity::client_with(&inner.trust, Some(&inner.own))?;
-        Ok(grpc::with_dialer(tls, grpc::SLOW_KEEPALIVE, move |tls| {
-            let addr = addr.clone();
-            async move {
-                let stream = tokio::time::timeout(UNACKNOWLEDGED_MAX, grpc::dial(None, &addr, tls)).await??;
-                setsockopt(stream.get_ref().0, TcpUserTimeout, &(UNACKNOWLEDGED_MAX.as_millis() as u32))?;
-                Ok(stream)
-            }
-        }))
-    }
-
     /// Sends heartbeats to one server, reconnecting on failure, until the server leaves the list and the task is
     /// cancelled.
     pub(super) async fn beat(self, addr: String) -> TaskResult {
@@ -89,7 +65,7 @@ impl Link {
     async fn stream_beats(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
         let mut redial = self.inner.redial.subscribe();
         let certificate = self.inner.own.pair().certificate;
-        let channel = self.heartbeat_channel(addr)?;
+        let channel = self.quiet_channel(addr)?;
 
         let (sender, beats) = mpsc::channel(4);
         let (report_reached, reached) = mpsc::channel(MAX_PROBE_RESULTS);

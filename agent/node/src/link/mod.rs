@@ -12,6 +12,7 @@ mod heartbeat;
 mod indirect_probe;
 mod outage;
 mod outbox;
+mod quiet;
 mod split;
 mod stale;
 mod status;
@@ -648,7 +649,9 @@ impl Link {
 
     async fn receive_calls(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
         let mut redial = self.inner.redial.subscribe();
-        let channel = self.channel(addr)?;
+        let mut servers = self.inner.servers.subscribe();
+        let is_only_server = servers.borrow().len() == 1;
+        let channel = if is_only_server { self.quiet_channel(addr) } else { self.channel(addr) }?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
         self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
         self.inner.connection_changes.send_replace(());
@@ -659,6 +662,7 @@ impl Link {
                 call = calls.message() => call?,
                 // Streams on the old connection stay open after a reconnect.
                 _ = redial.changed() => None,
+                _ = servers.wait_for(|servers| servers.len() > 1), if is_only_server => None,
             };
             let Some(call) = call else { return Ok(()) };
             self.inner.calls.send((channel.clone(), call)).await?;

@@ -1,8 +1,8 @@
 //! `skiff demo`: an end-to-end demonstration with checks, on a local cluster.
 //!
-//! It starts three servers and three agents in separate network namespaces and applies `manifests/demo`. While three pods
-//! send 300 requests a second, it scales, rolls out, kills the leader, loses a node and kills a container. It also runs
-//! a Job, and a fenced StatefulSet that leaves the lost node without ever running twice. Each step prints its
+//! It starts three servers and three agents in separate network namespaces and applies `manifests/demo`. While three
+//! pods send 300 requests a second, it scales, rolls out, kills the leader, loses a node and kills a container. It also
+//! runs a Job, and a fenced StatefulSet that leaves the lost node without ever running twice. Each step prints its
 //! measurements, and the exit code reports whether all checks passed.
 
 pub mod client;

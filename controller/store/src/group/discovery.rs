@@ -130,7 +130,7 @@ pub async fn run(store: Store, contact_host: Option<String>) -> TaskResult {
 
         let exchanges: JoinSet<_> =
             addresses.into_iter().map(|address| store.clone().exchange_addresses(address)).collect();
-        let (known, ()) = tokio::join!(exchanges.join_all(), tokio::time::sleep(ROUND_INTERVAL));
+        let (known, ()) = tokio::join!(exchanges.join_all(), skiff_daemon::polling::next_round(ROUND_INTERVAL));
         referrals = known.concat();
     }
     Ok(())

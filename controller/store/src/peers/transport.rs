@@ -400,7 +400,7 @@ pub async fn deliver_proposals(
     let in_flight = Arc::new(Semaphore::new(FORWARDS_MAX));
     let mut leadership = shared.leadership.subscribe();
     let mut last_leadership = None;
-    let mut timer = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
+    let mut check_at = tokio::time::Instant::now();
 
     loop {
         tokio::select! {
@@ -410,7 +410,8 @@ pub async fn deliver_proposals(
             }
             _ = leadership.changed() => {}
             () = shared.pending_changed.notified() => {}
-            _ = timer.tick() => {
+            () = tokio::time::sleep_until(check_at) => {
+                check_at = skiff_daemon::polling::round_after(tokio::time::Instant::now(), TIMEOUT_CHECK_INTERVAL);
                 let mut pending = shared.pending.lock();
                 if !pending.is_empty() {
                     pending.check_timeouts(shared.clock.now_ms(), ATTEMPT_TIMEOUT.as_millis() as u64);
