@@ -4,7 +4,7 @@ use crate::Scheduler;
 use crate::facts::{Placement, PodFacts};
 use skiff_view::{Key, Pod, View};
 
-/// Places `leaving` on other nodes than `node`, each pod assuming the previous ones, and returns those that fit nowhere.
+/// Places `leaving` on other nodes, each pod assuming the previous ones, and returns those that fit nowhere.
 pub fn stranded(view: &View, node: &str, leaving: &[&Pod]) -> Vec<Key> {
     if leaving.is_empty() {
         return Vec::new();
