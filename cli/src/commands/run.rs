@@ -26,6 +26,7 @@ const VIRTUAL_IP_HOST: VirtualIpHost = VirtualIpHost {
     owners: virtual_ip::owners,
     renew: virtual_ip::renew,
     release: virtual_ip::release,
+    quiesce: skiff_node::dataplane::quiesce,
 };
 
 /// Run a server: store, API, controllers and scheduler.
@@ -113,6 +114,10 @@ pub struct ServerArgs {
     /// cluster-wide
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
     stateful_failover: skiff_types::fencing::Failover,
+    /// When to reboot the machines that have /run/reboot-required, unattended: days, start, length and time zone, as in
+    /// "Sat,Sun 03:00 2h Europe/Berlin"; cluster-wide
+    #[arg(long, default_value = "off", value_name = "WINDOW", value_parser = reboot_window, help_heading = "Server")]
+    reboot_window: String,
     /// Reject all anonymous requests
     #[arg(long, help_heading = "Authentication")]
     no_anonymous: bool,
@@ -263,6 +268,11 @@ fn cluster_settings(matches: &clap::ArgMatches) -> ClusterSettings {
 
 fn component_name(name: &str) -> Result<String, ComponentError> {
     name.parse::<Disabled>().map(|_| name.to_owned())
+}
+
+/// Servers read the window from the cluster's settings, which hold the flag's text.
+fn reboot_window(text: &str) -> Result<String, skiff_server::reboots::InvalidWindow> {
+    skiff_server::reboots::Window::parse(text).map(|_| text.into())
 }
 
 impl ServerArgs {

@@ -105,6 +105,8 @@ pub struct VirtualIpHost {
     pub owners: fn(IpAddr, IpAddr) -> anyhow::Result<MacAddresses>,
     pub renew: fn(IpAddr) -> anyhow::Result<()>,
     pub release: fn(IpAddr) -> anyhow::Result<()>,
+    /// `skiff_node::dataplane::quiesce`.
+    pub quiesce: fn(PathBuf, IpAddr) -> futures_util::future::BoxFuture<'static, Box<dyn Send>>,
 }
 
 pub type MacAddresses = std::collections::BTreeSet<[u8; 6]>;
