@@ -169,6 +169,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
     cgroup_v2 = "nodes/test_cgroup_v2.py"
     slices = {
         "soak": of("failover/test_soak.py"),
+        "unnoticed": of("failover/test_unnoticed.py"),
         "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
         "storage-vm": of("storage/test_storage_vm.py"),

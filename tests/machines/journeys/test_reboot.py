@@ -1,7 +1,9 @@
-"""One command reboots every machine, one at a time, and leaves the cluster as it was."""
+"""One command reboots every machine, one at a time, fails no request, and leaves the cluster as it was."""
 
 import pytest
 
+from failover.test_unnoticed import check_writes, ledger, slow_site, visitors_of_site
+from failover.test_virtual_ip import FLAGS, settled
 from harness.bench import web_pod, workload
 from harness.installed_cluster import InstalledCluster
 
@@ -10,15 +12,20 @@ def nodes_of(cluster, app, count):
     return sorted(pod["spec"]["nodeName"] for pod in cluster.wait_for_pods(count, app).values())
 
 
+@pytest.mark.alone
 @pytest.mark.timeout(600)
-def test_every_machine_reboots_once_and_the_replicas_are_spread_again(bench):
-    cluster = InstalledCluster(bench)
-    cluster.apply(workload("Deployment", "web", web_pod(), replicas=3))
-    cluster.wait_for_pods(3, "web")
+def test_every_machine_reboots_once_and_no_request_fails(bench):
+    cluster = InstalledCluster(bench, server_flags=FLAGS)
+    cluster.apply(workload("Deployment", "spread", web_pod(), replicas=3), *slow_site())
+    cluster.wait_for_pods(4)
+    settled(cluster)
 
     assert "not interrupted" in cluster.skiff("reboot", "--all", "--dry-run").stdout
-    assert "rebooted 3 machines" in cluster.skiff("reboot", "--all", "--timeout=2m").stdout
+    with ledger(bench) as applied, visitors_of_site(bench) as visitors:
+        assert "rebooted 3 machines" in cluster.skiff("reboot", "--all", "--timeout=2m").stdout
 
+    assert visitors.failures() == []
+    check_writes(visitors, applied)
     assert cluster.boots() == [2, 2, 2]
     assert cluster.ready_nodes() == {"s1", "s2", "s3"} and not cluster.cordoned()
-    assert nodes_of(cluster, "web", 3) == ["s1", "s2", "s3"]
+    assert nodes_of(cluster, "spread", 3) == ["s1", "s2", "s3"]

@@ -1,0 +1,178 @@
+"""A client of the virtual IP notices neither a reboot of every machine nor the loss of one.
+
+SKIFF_ROUNDS is the number of times that each event happens.
+"""
+
+import collections
+import contextlib
+import os
+import socketserver
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from failover.test_virtual_ip import FLAGS, VIP, settled
+from harness.bench import GATEWAY, http_get, ingress, network_of, service, wait_until, web_pod, workload
+from harness.installed_cluster import InstalledCluster
+from harness.installed_storage import InstalledStorageCluster
+from harness.storage import CEPH_IMAGE, Database
+from harness.visitors import Visitors
+
+pytestmark = [pytest.mark.long, pytest.mark.alone]
+
+ROUNDS = int(os.environ.get("SKIFF_ROUNDS", "3"))
+LEDGER_PORT = 7000
+# The ledger closes the connection once it has the number.
+WRITE_SCRIPT = f"""#!/bin/sh
+[ "$(echo "$QUERY_STRING" | nc {GATEWAY} {LEDGER_PORT})" = stored ] || exit 1
+printf 'Content-Length: 0\\r\\n\\r\\n'
+"""
+
+
+@contextlib.contextmanager
+def ledger(bench):
+    """Yields the numbers of the writes that have reached a pod. It is outside the cluster, and so outlives them."""
+    numbers = []
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self):
+            if line := self.rfile.readline():
+                numbers.append(int(line))
+                self.wfile.write(b"stored\n")
+
+    with network_of(bench.pid):
+        server = socketserver.ThreadingTCPServer((GATEWAY, LEDGER_PORT), Handler)
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    with server:
+        yield numbers
+        server.shutdown()
+
+
+def slow_site(**spec):
+    """One replica that takes 2 s to start, and reports each write to the ledger. It finishes its requests on SIGTERM."""
+    pod = web_pod(**spec)
+    container = pod["containers"][0]
+    container["env"].append({"name": "SCRIPT", "value": WRITE_SCRIPT.replace("$(", "$$(")})
+    container["command"][2] = (
+        'sleep 2; mkdir /tmp/cgi-bin; echo "$SCRIPT" >/tmp/cgi-bin/write; chmod +x /tmp/cgi-bin/write; '
+        + container["command"][2].replace("trap exit", "trap 'sleep 1; exit'")
+    )
+    del container["volumeMounts"], pod["volumes"]
+    return workload("Deployment", "web", pod), service("web", "10.43.0.80"), ingress("web")
+
+
+@contextlib.contextmanager
+def visitors_of_site(bench, **options):
+    with network_of(bench.pid):
+        wait_until("the site serves", lambda: http_get(VIP, host="web") is not None, 120)
+
+    with Visitors(bench, VIP, "web", **options) as visitors:
+        visitors.wait_for_successes()
+        yield visitors
+        visitors.wait_for_successes()
+
+    failed = len(visitors.failures())
+    print(f"{failed} of {len(visitors.visits)} requests failed; the slowest took {visitors.longest_wait():.1f} s")
+
+
+def check_writes(visitors, applied):
+    assert [number for number, count in collections.Counter(applied).items() if count > 1] == []
+    assert visitors.acknowledged_writes() and visitors.acknowledged_writes() <= set(applied)
+
+
+def reboot_all(cluster, visitors):
+    for number in range(1, ROUNDS + 1):
+        started = time.monotonic()
+        cluster.skiff("reboot", "--all", "--timeout=4m", timeout=900)
+        assert cluster.boots() == [number + 1] * 3
+        print(f"round {number}: {time.monotonic() - started:.0f} s, {len(visitors.failures())} failures so far")
+
+
+@pytest.mark.timeout(300 + 180 * ROUNDS)
+def test_no_request_fails_while_every_machine_reboots(bench):
+    cluster = InstalledCluster(bench, server_flags=FLAGS)
+    cluster.apply(*slow_site())
+    settled(cluster)
+
+    with ledger(bench) as applied, visitors_of_site(bench) as visitors:
+        reboot_all(cluster, visitors)
+
+    assert visitors.failures() == []
+    check_writes(visitors, applied)
+
+
+def orders_site():
+    source = Path(__file__).with_name("orders_app.py").read_text()
+    container = {
+        "name": "web",
+        "image": CEPH_IMAGE,
+        "command": ["python3", "-c", source],
+        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
+    }
+    return workload("Deployment", "web", {"containers": [container]}), service("web", "10.43.0.80"), ingress("web")
+
+
+@pytest.mark.timeout(600 + 400 * ROUNDS)
+def test_no_request_fails_while_every_machine_reboots_under_a_database(bench):
+    cluster = InstalledStorageCluster(bench, server_flags=FLAGS)
+    database = Database(cluster)
+    database.query("create table orders (arrival uuid primary key, number int)")
+    cluster.apply(*orders_site())
+    cluster.wait_for_health()
+    settled(cluster)
+
+    with visitors_of_site(bench) as visitors:
+        reboot_all(cluster, visitors)
+
+    assert visitors.failures() == []
+    check_writes(visitors, [int(number) for number in database.query("select number from orders")])
+
+
+def gather(cluster, machine):
+    """Moves the replica to a machine."""
+    others = [other.name for other in cluster.machines if other is not machine]
+    cluster.kubectl("cordon", *others)
+    for name in others:
+        cluster.skiff("drain", name)
+    cluster.kubectl("uncordon", *others)
+
+
+def is_excused(visit, cut):
+    """Whether a holder of the virtual IP died with the request."""
+    began, ended, is_holder = cut
+    return is_holder and visit.sent is not None and visit.started < ended and visit.finished > began
+
+
+@pytest.mark.timeout(300 + 90 * ROUNDS)
+def test_no_read_fails_when_any_machine_loses_power(bench):
+    cluster = InstalledCluster(bench, server_flags=FLAGS)
+    cluster.apply(*slow_site())
+    cuts = []
+
+    # A connection cannot outlive its holder.
+    with ledger(bench) as applied, visitors_of_site(bench, keeps_connections=False) as visitors:
+        for number in range(ROUNDS):
+            victim = cluster.machines[number % 3]
+            # The replica is lost in three rounds of four.
+            gather(cluster, cluster.machines[(number + (number % 4 == 3)) % 3])
+            is_holder = settled(cluster) is victim
+
+            began = time.monotonic()
+            bench.run("ip", "link", "set", victim.name, "nomaster")
+            cuts.append((began, time.monotonic(), is_holder))
+            victim.power_off()
+            visitors.wait_for_successes()
+
+            victim.boot()
+            settled(cluster)
+            wait_until("the cluster has recovered", lambda: cluster.skiff("status", check=False).returncode == 0, 120)
+            cluster.wait_for_pods(1, "web")
+            print(f"cut {number + 1}: {victim.name}, {is_holder=}, {len(visitors.failures())} failures so far")
+
+    reads = [visit for visit in visitors.failures() if not visit.is_write]
+    print(f"{len(reads)} of them were reads")
+    assert [visit for visit in reads if not any(is_excused(visit, cut) for cut in cuts)] == []
+    check_writes(visitors, applied)
