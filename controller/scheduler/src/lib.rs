@@ -60,8 +60,8 @@ mod reserve;
 mod score;
 mod spread;
 mod state;
-mod stranded;
 mod storage;
+mod stranded;
 mod topology;
 mod topology_rules;
 
@@ -71,9 +71,9 @@ pub use explain::{NodeEvaluation, Obstacle, without_preemption};
 pub use score::Score;
 use skiff_view::{Change, Key, View};
 pub use spread::{SpreadMove, spread};
-pub use stranded::stranded;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+pub use stranded::stranded;
 
 /// The scheduling decision for one pod.
 #[derive(Clone, Debug, PartialEq)]

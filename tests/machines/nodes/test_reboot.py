@@ -111,6 +111,27 @@ def test_a_blocked_drain_and_a_machine_that_does_not_return_stop_the_run(bench):
     wait_until("the problem is over", lambda: "RebootStopped" not in problem_kinds(cluster))
 
 
+def test_a_pod_that_fails_soon_after_a_reboot_stops_the_run(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    for machine in cluster.machines:
+        machine.sh("mkdir /run/driver; touch /run/driver/loaded")
+
+    fragile = web_pod()
+    fragile["volumes"] = [{"name": "scratch", "hostPath": {"path": "/run/driver", "type": "DirectoryOrCreate"}}]
+    command = fragile["containers"][0]["command"]
+    command[2] = command[2].replace("sleep 1000000", "[ -e /scratch/loaded ] || { sleep 4; exit 1; }; sleep 1000000")
+    tolerant = web_pod("a1", tolerations=[{"operator": "Exists"}])
+    cluster.apply(workload("DaemonSet", "fragile", fragile), workload("Deployment", "tolerant", tolerant))
+    cluster.wait_for_pods(3)
+
+    assert "tolerations keep it on its node" in cluster.skiff("reboot", "--all", "--dry-run").stdout
+    assert "it tolerates the cordon" in rejection(cluster, "drain", "a1", "--delete-emptydir-data")
+    cluster.skiff("uncordon", "a1")
+
+    assert "machine a1 did not recover" in rejection(cluster, "reboot", "--all", "--timeout=30s")
+    assert cluster.boots() == [1, 2]
+
+
 def test_the_window_reboots_a_single_machine_once_and_only_while_it_is_open(bench):
     def window(hours_from_now):
         return time.strftime("daily %H:%M 2h UTC", time.gmtime(time.time() + hours_from_now * 3600))

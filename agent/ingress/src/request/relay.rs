@@ -91,7 +91,8 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
-        let mut exchange = Exchange { proxy, origin, method: routable.request.method(), hsts, request, output: &mut output };
+        let mut exchange =
+            Exchange { proxy, origin, method: routable.request.method(), hsts, request, output: &mut output };
         let (mut response, _in_flight) = match exchange.run(&route, target.path.path(), &mut client).await? {
             Ok((response, in_flight)) => (response, Some(in_flight)),
             Err(reply) => {

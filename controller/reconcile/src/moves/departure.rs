@@ -1,8 +1,8 @@
 //! How a pod leaves a healthy node, and where it could go.
 
 use crate::failover::{Policy, Wait, could_move_to, policy};
-use crate::nodes;
-use k8s_openapi::api::core::v1::{Node, PodTemplateSpec};
+use crate::{nodes, pods};
+use k8s_openapi::api::core::v1::{Node, PodTemplateSpec, Taint};
 use skiff_types::fencing::{Failover, only_node};
 use skiff_types::pod_moves::is_cordoned;
 use skiff_types::suspicion;
@@ -41,6 +41,20 @@ pub fn departure(view: &View, pod: &Pod) -> Departure {
     } else {
         Departure::Restart
     }
+}
+
+/// The same for a node that will return. A pod that tolerates the cordon stays, since its replacement might come back.
+pub fn departure_for_reboot(view: &View, pod: &Pod) -> Departure {
+    match departure(view, pod) {
+        Departure::Spare | Departure::Restart if tolerates_cordon(pod) => Departure::Stays(Wait::Stays),
+        departure => departure,
+    }
+}
+
+pub(super) fn tolerates_cordon(pod: &Pod) -> bool {
+    let taint =
+        Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Taint::default() };
+    pods::toleration(pod, &taint).is_some()
 }
 
 /// Whether the pod's ReplicaSet or ReplicationController gives it a spare when it moves.

@@ -3,7 +3,7 @@
 //! The caller cordons the node and sends evictions. The Eviction API starts the spares, and rejects an eviction until
 //! the pod may stop.
 
-use super::departure::{Departure, Workload, departure, share_a_claim};
+use super::departure::{Departure, Workload, departure, departure_for_reboot, share_a_claim, tolerates_cordon};
 use super::request;
 use crate::failover::Wait;
 use crate::pods;
@@ -18,6 +18,8 @@ use std::sync::Arc;
 const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(5);
 /// How long the replacement of a pod without a spare may take to become ready.
 const START_MAX: SignedDuration = SignedDuration::from_mins(9);
+/// How many replacements of one controller may come back to the node before the drain gives up.
+const RETURNS_MAX: usize = 2;
 
 /// What becomes of a pod that would not run on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -33,6 +35,8 @@ pub struct Drain {
     immovable: Immovable,
     /// By the controller's UID.
     affected: BTreeMap<String, Affected>,
+    /// The UIDs of the pods that tolerate the cordon and were seen on the node, by their controller's UID.
+    tolerant: BTreeMap<String, BTreeSet<String>>,
     /// When a pod was last evicted or terminating, in milliseconds since the epoch.
     busy_ms: i64,
 }
@@ -94,7 +98,7 @@ enum Shortfall {
 
 impl Drain {
     pub fn new(node: &str, immovable: Immovable) -> Drain {
-        Drain { node: node.into(), immovable, affected: BTreeMap::new(), busy_ms: 0 }
+        Drain { node: node.into(), immovable, affected: BTreeMap::new(), tolerant: BTreeMap::new(), busy_ms: 0 }
     }
 
     /// Call it after the cordon, and then at least once a second until the result [is done](DrainStep::is_done).
@@ -107,7 +111,10 @@ impl Drain {
         let mut queue = Vec::new();
         let mut is_turn_taken = false;
         for pod in &pods {
-            let departure = departure(view, pod);
+            let departure = match self.immovable {
+                Immovable::Evict => departure(view, pod),
+                Immovable::Stay => departure_for_reboot(view, pod),
+            };
             match &departure {
                 Departure::WithNode => {}
                 _ if pod.is_deleting() => {
@@ -120,6 +127,10 @@ impl Drain {
                 }
                 Departure::Stays(Wait::Stays) => {
                     step.blocked.push(note(pod, "would return, because its template has a nodeName; remove that"));
+                }
+                _ if self.keeps_returning(view, pod) => {
+                    step.blocked
+                        .push(note(pod, "keeps returning, because it tolerates the cordon; remove that toleration"));
                 }
                 _ => {
                     self.remember(view, pod, &departure);
@@ -163,6 +174,16 @@ impl Drain {
             self.busy_ms = now.as_millisecond();
         }
         step
+    }
+
+    /// Counts the pod, and returns whether its controller has had more pods here than it runs at once.
+    fn keeps_returning(&mut self, view: &View, pod: &Pod) -> bool {
+        let Some(owner) = pod.identity.controller().filter(|_| tolerates_cordon(pod)) else { return false };
+        let seen = self.tolerant.entry(owner.uid.clone()).or_default();
+        seen.insert(pod.identity.uid.clone());
+
+        let active = view.pods_of(&owner.uid).filter(|(_, pod)| pods::is_active(pod)).count();
+        seen.len() > Workload::of(view, pod).map_or(active, |workload| workload.replicas.max(active)) + RETURNS_MAX
     }
 
     fn holds_volume(&self, view: &View, pod: &Pod) -> bool {

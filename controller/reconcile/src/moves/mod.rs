@@ -12,7 +12,7 @@ pub(crate) mod request;
 mod tests;
 
 pub(crate) use controller::Moves;
-pub use departure::{Departure, departure};
+pub use departure::{Departure, departure, departure_for_reboot};
 pub(crate) use departure::{destinations, may_run_twice};
 pub use drain::{Drain, DrainStep, Immovable, Note};
 pub use request::rebalance_patch;

@@ -214,3 +214,19 @@ fn a_drain_ends_when_the_replacements_serve() {
     check_drain(Immovable::Evict, &[(0, &alone, "evict:web-1"), (1, &alone[..1], "down:web-1")]);
     check_drain(Immovable::Stay, &[(0, &alone, "stay:web-1")]);
 }
+
+#[test]
+fn a_pod_that_tolerates_the_cordon_is_not_evicted_forever() {
+    let tolerant = |name| [with(pod(name, "a", true), json!({"spec": {"tolerations": [{"operator": "Exists"}]}}))];
+
+    check_drain(Immovable::Stay, &[(0, &tolerant("web-1"), "stay:web-1")]);
+    check_drain(
+        Immovable::Evict,
+        &[
+            (0, &tolerant("web-1"), "evict:web-1"),
+            (1, &tolerant("web-2"), "evict:web-2"),
+            (2, &tolerant("web-3"), "evict:web-3"),
+            (3, &tolerant("web-4"), "blocked:web-4"),
+        ],
+    );
+}

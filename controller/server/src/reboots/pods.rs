@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use skiff_json::json;
 use skiff_objects::selector::LabelSelector;
 use skiff_reconcile::failover::Wait;
-use skiff_reconcile::moves::{Departure, departure};
+use skiff_reconcile::moves::{Departure, departure_for_reboot};
 use skiff_view::{Identity, Key, Pod, View};
 use std::collections::BTreeMap;
 
@@ -24,6 +24,8 @@ pub struct PlannedMachine {
     pub interrupted: Vec<String>,
     /// The pods that no controller starts again.
     pub lost: Vec<String>,
+    /// What else a user would not expect, each as a sentence.
+    pub warnings: Vec<String>,
 }
 
 fn running<'v>(view: &'v View, node: &'v str) -> impl Iterator<Item = (&'v Key, &'v Pod)> {
@@ -36,11 +38,14 @@ pub fn forecast(view: &View, node: &str) -> PlannedMachine {
     // A volume that is in use here may keep the scheduler from placing its pod elsewhere.
     let pods = running(view, node).map(|(_, pod)| pod).filter(|pod| pod.claims.is_empty());
     let leaving: Vec<_> =
-        pods.filter(|pod| matches!(departure(view, pod), Departure::Spare | Departure::Restart)).collect();
+        pods.filter(|pod| matches!(departure_for_reboot(view, pod), Departure::Spare | Departure::Restart)).collect();
     let stranded = skiff_scheduler::stranded(view, node, &leaving);
 
     for (key, pod) in running(view, node) {
-        match departure(view, pod) {
+        let departure = departure_for_reboot(view, pod);
+        planned.warnings.extend(warning(pod, &departure).map(|warning| format!("the pod {key} {warning}")));
+
+        match departure {
             _ if stranded.contains(key) => {
                 planned.interrupted.push(format!("the pod {key}, because no other node has room for it"));
             }
@@ -55,7 +60,18 @@ pub fn forecast(view: &View, node: &str) -> PlannedMachine {
     planned.restarted.sort();
     planned.interrupted.sort();
     planned.lost.sort();
+    planned.warnings.sort();
     planned
+}
+
+fn warning(pod: &Pod, departure: &Departure) -> Option<&'static str> {
+    if pod.identity.controller().is_some_and(|owner| owner.kind == "Job") {
+        Some("is stopped, and restarts only if the backoffLimit of its Job allows another failure")
+    } else if pod.writes_host_path && *departure == Departure::Restart {
+        Some("leaves the data in its hostPath behind; to keep it on this machine, give it a nodeSelector")
+    } else {
+        None
+    }
 }
 
 /// A pod that stays is not evicted, but its budget still counts while it lacks other pods. A budget that never allows a
@@ -72,7 +88,7 @@ pub fn strained_budget(view: &View, node: &str) -> Option<String> {
             selector.is_some_and(|selector| selector.matches_with(|label| pod.labels.get(label).map(String::as_str)))
         })?;
 
-        let stays = matches!(departure(view, pod), Departure::Stays(_));
+        let stays = matches!(departure_for_reboot(view, pod), Departure::Stays(_));
         stays.then(|| format!("the pod {key} waits for the other pods of the PodDisruptionBudget {}", budget.name))
     })
 }
@@ -114,6 +130,17 @@ pub fn unrecovered(view: &View, ready_before: &BTreeMap<String, usize>) -> Optio
 
         (ready < wanted).then(|| format!("{ready} of {wanted} pods of {} are ready", owner.key))
     })
+}
+
+/// The UIDs and restart counts of a node's pods that belong to these workloads.
+pub fn restarts(view: &View, node: &str, workloads: &BTreeMap<String, usize>) -> BTreeMap<String, i32> {
+    let is_counted = |pod: &&Pod| {
+        let owner = pod.identity.controller().filter(|owner| workloads.get(&owner.uid).is_some_and(|ready| *ready > 0));
+        pod.is_ready() && owner.and_then(|owner| desired(view, view.identity(&owner.uid)?)).is_some()
+    };
+
+    let counted = running(view, node).map(|(_, pod)| pod).filter(is_counted);
+    counted.map(|pod| (pod.identity.uid.clone(), pod.all_restarts)).collect()
 }
 
 pub fn has_passing_taint(view: &View, node: &str) -> bool {

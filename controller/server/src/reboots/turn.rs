@@ -12,10 +12,13 @@ use skiff_apiserver::{Client, DeleteOptions, PatchType};
 use skiff_json::json;
 use skiff_reconcile::moves::{Drain, Immovable};
 use skiff_view::Pod;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const EVICTIONS_AT_ONCE: usize = 32;
+/// How long the pods on a rebooted machine must stay ready. An update that breaks them must not reach the next one.
+const STEADY_TIME: Duration = Duration::from_secs(10);
 
 /// What a leader knows about the current step besides the stored run. Another leader starts afresh.
 pub struct Turn {
@@ -25,6 +28,8 @@ pub struct Turn {
     drain: Drain,
     to_evict: Vec<Arc<Pod>>,
     is_requested: bool,
+    /// The restart counts of the machine's ready pods, and since when they have been so.
+    steady: (BTreeMap<String, i32>, Instant),
 }
 
 impl Turn {
@@ -36,6 +41,7 @@ impl Turn {
             drain: Drain::new(&machine.name, Immovable::Stay),
             to_evict: Vec::new(),
             is_requested: false,
+            steady: (BTreeMap::new(), Instant::now()),
         }
     }
 
@@ -87,7 +93,10 @@ impl Turn {
                 !is_under_way || facts.is_overdue || run.cancel == Some(Cancel::AtOnce)
             }
             Step::Settling => {
-                facts.unfinished = unsettled(server, machine).await;
+                let unsettled = unsettled(server, machine).await;
+                // A pod may have become ready since `view` was read.
+                let unsteady = self.unsteady(pods::restarts(&server.view.read(), name, &machine.ready_before));
+                facts.unfinished = unsettled.or(unsteady);
                 false
             }
             step => step == Step::Pending,
@@ -109,6 +118,18 @@ impl Turn {
             }
         }
         facts
+    }
+
+    /// The wait starts again whenever a pod becomes ready, stops being so, or restarts.
+    fn unsteady(&mut self, restarts: BTreeMap<String, i32>) -> Option<String> {
+        let (before, since) = &mut self.steady;
+        if *before != restarts {
+            *before = restarts;
+            *since = Instant::now();
+        }
+
+        let is_steady = before.is_empty() || since.elapsed() >= STEADY_TIME;
+        (!is_steady).then(|| format!("its pods have not stayed ready for {} s", STEADY_TIME.as_secs()))
     }
 
     async fn act(

@@ -30,6 +30,7 @@ pub fn plan(plan: &Plan) -> String {
         text.extend(
             machine.lost.iter().map(|pod| format!("  ended for good: the pod {pod}, because it has no controller")),
         );
+        text.extend(machine.warnings.iter().map(|warning| format!("  warning: {warning}")));
     }
 
     text.extend(plan.machines.is_empty().then(|| "no machine is known to need a reboot".into()));
