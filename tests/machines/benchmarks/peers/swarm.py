@@ -63,15 +63,10 @@ class Swarm(Orchestrator):
         self._wait_for_nodes()
 
     def _wait_for_nodes(self) -> None:
-        def is_active(machine: PeerMachine) -> bool:
-            return bool(_get(machine, "/info")["Swarm"]["LocalNodeState"] == "active")
-
         def ready_nodes() -> int:
             return sum(node["Status"]["State"] == "ready" for node in _get(self.server, "/nodes"))
 
-        self.wait(
-            "all nodes are ready", lambda: ready_nodes() == len(self.machines) and all(map(is_active, self.machines))
-        )
+        self.wait("all nodes are ready", lambda: ready_nodes() == len(self.machines))
 
     def _start_daemon(self, machine: PeerMachine) -> None:
         # Otherwise each task would first try to pull its image, which Kubernetes does not do either.
@@ -114,6 +109,7 @@ class Swarm(Orchestrator):
 
     def resume(self, worker: PeerMachine) -> None:
         self._start_daemon(worker)
+        self.wait("the worker has rejoined", lambda: _get(worker, "/info")["Swarm"]["LocalNodeState"] == "active")
         self._wait_for_nodes()
         _docker(self.server, "node", "update", "--availability=active", worker.name)
 
