@@ -204,3 +204,6 @@ def test_two_servers_with_a_virtual_ip_keep_a_site_up_without_either(bench):
 
         victim.boot().start()
         cluster.wait_for_agent(victim)
+        # The API may still show the pod's status from before the cut.
+        with network_of(bench.pid):
+            wait_until("its pod serves again", lambda v=victim, s=survivors: http_get(v.address, host="web") not in s)
