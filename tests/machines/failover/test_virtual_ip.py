@@ -1,7 +1,6 @@
 """One healthy server holds the virtual IP, and clients without one find another server."""
 
 import json
-import os
 import re
 import signal
 import socket
@@ -298,7 +297,8 @@ def test_a_healthy_cluster_keeps_its_holder_and_logs_nothing(bench):
 @pytest.mark.long
 @pytest.mark.alone
 def test_older_servers_run_beside_the_holder(bench):
-    release = os.environ.get("SKIFF_RELEASE_0_3") or require_variable("SKIFF_RELEASE_0_2")
+    """Release 0.2 has no virtual IP."""
+    release = require_variable("SKIFF_RELEASE_0_2")
     cluster = Cluster(bench, servers=3, agents=0, binary=release)
     first, second, _ = cluster.servers
 
