@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Workloads", &["apply", "diff", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
     ("Images and standalone containers", &["build", "builder", "image", "container", "run", "ps", "stop", "rm"]),
     ("Troubleshooting", &["status", "doctor", "alerts", "log-level", "timeline", "explain", "drill", "policy"]),
-    ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
+    ("Machines", &["cluster", "install", "uninstall", "server", "agent", "node-shutdown"]),
     ("Cluster administration", &["upgrade", "reboot", "member", "drain", "uncordon", "rebalance", "gateway"]),
     ("Data", &["volume", "storage", "backup", "recover", "start-empty"]),
     ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
@@ -37,7 +37,7 @@ pub fn with_groups(root: Command) -> Command {
 }
 
 /// The flags that `-h` shows for the commands that run a machine, which have up to a hundred.
-const COMMON_MACHINE_FLAGS: [&str; 18] = [
+const COMMON_MACHINE_FLAGS: [&str; 19] = [
     "advertise",
     "backup-incremental",
     "backup-interval",
@@ -50,6 +50,7 @@ const COMMON_MACHINE_FLAGS: [&str; 18] = [
     "join",
     "name",
     "no-agent",
+    "node-external-ip",
     "node-ip",
     "node-label",
     "server",

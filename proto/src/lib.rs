@@ -18,6 +18,8 @@ pub mod fleet {
 
 pub mod capabilities;
 pub mod object_updates;
+pub mod round_trip;
+pub mod tunnels;
 
 /// The etcd v3 API under its standard package names: `etcd/*.proto`. The generated code uses relative paths between
 /// packages, so they must remain siblings.

@@ -170,12 +170,15 @@ def slices_of_slow_files() -> dict[str, Slice]:
     slices = {
         "soak": of("failover/test_soak.py"),
         "unnoticed": of("failover/test_unnoticed.py"),
+        "lossy-link": of("network/test_lossy_link.py"),
+        "kernel-relay": of("network/test_kernel_relay.py"),
         "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
         "storage-vm": of("storage/test_storage_vm.py"),
         "systemd-debian12": of(systemd, "debian12"),
         "systemd-debian13": of(systemd, "debian13"),
         "systemd": of(systemd, "not debian12 and not debian13"),
+        "stock-debian": of("installation/test_stock_debian.py"),
         "cgroup-v2-pods": of(cgroup_v2, "pods"),
         "cgroup-v2": of(cgroup_v2, "not pods"),
     }

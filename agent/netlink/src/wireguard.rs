@@ -3,6 +3,7 @@
 use crate::socket::Socket;
 use crate::wire::{self, Message};
 use crate::{Cidr, Result, octets};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const VERSION: u8 = 1;
@@ -15,6 +16,8 @@ const DEVICE_PEERS: u16 = 8;
 const PEER_KEY: u16 = 1;
 const PEER_FLAGS: u16 = 3;
 const PEER_ENDPOINT: u16 = 4;
+const PEER_KEEPALIVE: u16 = 5;
+const PEER_RECEIVED_BYTES: u16 = 7;
 const PEER_ALLOWED: u16 = 9;
 const REMOVE: u32 = 1;
 const REPLACE_ALLOWED: u32 = 2;
@@ -28,8 +31,20 @@ pub type Key = [u8; 32];
 /// A peer's endpoint and allowed IPs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
-    pub endpoint: SocketAddr,
+    /// With `None`, the peer keeps the endpoint that it has or learns.
+    pub endpoint: Option<SocketAddr>,
     pub allowed: Vec<Cidr>,
+    /// The persistent keepalive interval; 0 for none.
+    pub keepalive_s: u16,
+}
+
+/// What a device knows about a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PeerStatus {
+    /// The source of the peer's last authenticated packet, or else the configured endpoint.
+    pub endpoint: Option<SocketAddr>,
+    /// Counts authenticated packets only.
+    pub received_bytes: u64,
 }
 
 /// A WireGuard device, by name, in the namespace in which this was opened.
@@ -72,17 +87,18 @@ impl Wireguard {
         self.socket.request(&format!("set the private key of {}", self.device), message)
     }
 
-    pub fn peers(&mut self) -> Result<Vec<Key>> {
+    pub fn peers(&mut self) -> Result<BTreeMap<Key, PeerStatus>> {
         let message = self.message(GET_DEVICE);
-        let mut keys = Vec::new();
+        let mut statuses = BTreeMap::new();
         self.socket.dump(&format!("list the peers of {}", self.device), message, |_, payload| {
             let peers =
                 payload.get(4..).and_then(|attributes| wire::find(attributes, DEVICE_PEERS)).unwrap_or_default();
-            keys.extend(
-                wire::attributes(peers).filter_map(|(_, peer)| Key::try_from(wire::find(peer, PEER_KEY)?).ok()),
-            );
+            // A peer that continues in the next message is repeated there with its key and allowed IPs only.
+            for (key, status) in wire::attributes(peers).filter_map(|(_, peer)| read_peer(peer)) {
+                statuses.entry(key).or_insert(status);
+            }
         })?;
-        Ok(keys)
+        Ok(statuses)
     }
 
     /// Adds or updates a peer without interrupting its session. `None` removes it.
@@ -106,15 +122,33 @@ impl Wireguard {
     }
 }
 
-fn write_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
-    let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
-    // struct sockaddr_in, or sockaddr_in6 with zero flow info and scope.
-    let flow_info: &[u8] = if endpoint.is_ipv4() { &[] } else { &[0; 4] };
-    let padding: &[u8] = if endpoint.is_ipv4() { &[0; 8] } else { &[0; 4] };
-    let ip = endpoint.ip();
-    let port = endpoint.port().to_be_bytes();
-    peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, flow_info, &octets(ip), padding].concat());
+fn read_peer(peer: &[u8]) -> Option<(Key, PeerStatus)> {
+    let key = Key::try_from(wire::find(peer, PEER_KEY)?).ok()?;
+    let endpoint = wire::find(peer, PEER_ENDPOINT).and_then(read_endpoint);
+    let received_bytes = wire::find(peer, PEER_RECEIVED_BYTES).and_then(|bytes| bytes.try_into().ok());
 
+    Some((key, PeerStatus { endpoint, received_bytes: received_bytes.map_or(0, u64::from_ne_bytes) }))
+}
+
+/// Reads a struct sockaddr_in or sockaddr_in6.
+fn read_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
+    let port = u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?);
+    let address = if bytes.len() == size_of::<libc::sockaddr_in>() { bytes.get(4..8) } else { bytes.get(8..24) };
+    Some((wire::address(address?)?, port).into())
+}
+
+fn write_remote(peer: &mut Message, Remote { endpoint, allowed, keepalive_s }: &Remote) {
+    let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
+    if let Some(endpoint) = endpoint {
+        // struct sockaddr_in, or sockaddr_in6 with zero flow info and scope.
+        let flow_info: &[u8] = if endpoint.is_ipv4() { &[] } else { &[0; 4] };
+        let padding: &[u8] = if endpoint.is_ipv4() { &[0; 8] } else { &[0; 4] };
+        let ip = endpoint.ip();
+        let port = endpoint.port().to_be_bytes();
+        peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, flow_info, &octets(ip), padding].concat());
+    }
+
+    peer.attr(PEER_KEEPALIVE, &keepalive_s.to_ne_bytes());
     peer.nest(PEER_ALLOWED, |list| {
         for range in allowed {
             list.nest(0, |entry| {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use skiff_netlink::Cidr;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -15,6 +16,8 @@ pub struct Config {
     /// The node's addresses, at most one per family. They must be assigned to local devices. The overlay uses the
     /// first.
     pub node_ips: Vec<IpAddr>,
+    /// The addresses at which other networks reach the node through NAT.
+    pub external_ips: Vec<IpAddr>,
     /// Pod MTU in bytes. Defaults to the uplink's MTU minus the overlay headers.
     pub mtu: Option<u32>,
     /// The cluster DNS address. It is added to the node's loopback so that pod queries are served locally, without NAT.
@@ -53,6 +56,11 @@ pub fn inner_address(pods: Cidr) -> IpAddr {
     pods.nth(1).unwrap_or(pods.base())
 }
 
+/// The address that only a node's own WireGuard tunnel carries, also while its pods are reached through a relay.
+pub(crate) fn tunnel_address(pods: Cidr) -> IpAddr {
+    pods.last()
+}
+
 /// A pod's network options.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodNetworkOptions {
@@ -81,13 +89,16 @@ pub enum Overlay {
 }
 
 /// Another node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
     pub name: String,
     pub node_ips: Vec<IpAddr>,
+    pub external_ips: Vec<IpAddr>,
     pub pod_cidrs: Vec<Cidr>,
     /// Its WireGuard public key, if verified.
     pub key: Option<skiff_netlink::wireguard::Key>,
+    /// The nodes to which it reports a working tunnel. `None` if it does not check its tunnels.
+    pub reaches: Option<BTreeSet<String>>,
 }
 
 /// The transport protocol of a Service port.

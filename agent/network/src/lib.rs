@@ -10,7 +10,8 @@
 //!   addresses.
 //! - `relay` implements the same program in user space on kernels without nftables.
 //! - `stack` combines all of this for one IP family; a node has one or two. [`probe`] tests node-to-node paths.
-//! - [`encrypted`] sets up WireGuard between nodes; [`cni`] delegates pod links to CNI plugins.
+//! - [`encrypted`] sets up WireGuard between nodes, and [`tunnels`] keeps it working across NAT.
+//! - [`cni`] delegates pod links to CNI plugins.
 //! - `repair` restores kernel state that other programs change; [`firewall`] lets cluster traffic through the host's
 //!   firewall.
 //! - `saved` copies the tables to disk, for a restart without a server.
@@ -30,6 +31,8 @@
 //! - A pod's link carries no traffic until its NetworkPolicies are in force, so a new pod is never unprotected.
 //! - With WireGuard, no pod packet for another node leaves the host unencrypted. A missing route would fall back to the
 //!   default route, so a separate table drops such packets, even while the agent is down.
+//! - A node accepts a peer's pod addresses from a relay only if it and that peer both report a tunnel to the relay, and
+//!   have none to each other. No report of a third node can therefore claim them.
 //! - One object costs a bounded number of rules, because all tenants share the node's tables. Past the limit only that
 //!   object fails, and a NetworkPolicy fails closed.
 //! - There is no bridge, because its netfilter behaviour differs between kernels.
@@ -70,12 +73,13 @@ mod saved;
 mod stack;
 mod stale_flows;
 mod sysctl;
+pub mod tunnels;
 pub mod virtual_ip;
 mod worker;
 
 pub use announce::ANNOUNCE_INTERVAL;
 pub use cleanup::{remove_node, remove_pod_ranges};
-pub use config::{Config, HostPort, Overlay, Peer, PodNetworkOptions, Protocol, Ranges};
+pub use config::{Config, HostPort, Overlay, Peer, PodNetworkOptions, Protocol, Ranges, inner_address};
 pub use loopback::add_docker_resolver;
 pub use network::{AttachedPod, Network};
 pub use ranges::{check_ranges, has_other_network};

@@ -48,8 +48,11 @@ impl PeerPath {
 
 /// The desired paths by pod CIDR. Skips this node, ranges that overlap its own, and families that it lacks.
 pub fn desired_paths(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, PeerPath> {
-    let is_other =
-        |peer: &&Peer| peer.name != config.node && !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip));
+    // Machines behind different routers may have the same address. Only WireGuard can tell them apart, by their keys.
+    let is_distinct = |peer: &Peer| {
+        config.overlay == Overlay::Wireguard || !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip))
+    };
+    let is_other = |peer: &&Peer| peer.name != config.node && is_distinct(peer);
     let peer_ranges =
         peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |pod_cidr| (peer, *pod_cidr)));
     peer_ranges
@@ -199,6 +202,7 @@ mod tests {
                 node,
                 ranges,
                 node_ips: ips(own),
+                external_ips: vec![],
                 mtu: None,
                 dns_ip: None,
                 state_dir,
@@ -208,7 +212,7 @@ mod tests {
             };
             let uplinks: Vec<_> =
                 ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
-            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), key: None };
+            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), ..Peer::default() };
             let describe = |peer_path| match peer_path {
                 PeerPath::Direct { node_ip, .. } => format!("by {node_ip}"),
                 PeerPath::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
@@ -231,6 +235,7 @@ mod tests {
         check(Overlay::Auto, own, ("172.31.0.2", dual_stack), "by 172.31.0.2, tunnel to 172.31.0.2");
         check(Overlay::Auto, "fd31::1", ("fd99::2,172.31.0.2", dual_stack), "tunnel to fd99::2, tunnel to fd99::2");
         check(Overlay::Wireguard, own, ("172.31.0.2", ipv4_only), "encrypted to 172.31.0.2");
+        check(Overlay::Wireguard, own, ("172.31.0.1", ipv4_only), "encrypted to 172.31.0.1");
         check(Overlay::None, own, ("172.31.0.2", ipv4_only), "");
         assert_ne!(tunnel_mac(cidrs("fd00:42:0:1::/64")[0]), tunnel_mac(cidrs("fd00:43::/64")[0]));
 

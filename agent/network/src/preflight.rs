@@ -31,6 +31,7 @@ pub fn kernel_support() -> Result<()> {
             node: "preflight".into(),
             ranges: vec![ranges],
             node_ips: vec![node_ip],
+            external_ips: Vec::new(),
             mtu: None,
             dns_ip: None,
             state_dir: "/nonexistent".into(),

@@ -1,6 +1,7 @@
 //! Maintains the kernel routes to other nodes, each with its discovered path MTU.
 
 use crate::config::{Config, Overlay, Peer};
+use crate::encrypted::remotes::Mesh;
 use crate::encrypted::{self, WireguardOverlay};
 use crate::observed::{Observed, Repairs};
 use crate::peers::{self, PeerPath, Uplink};
@@ -10,7 +11,7 @@ use anyhow::{Context, Result};
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Neighbour, Route, Rt};
 use skiff_netlink::wireguard::Key;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The state of a peer on the same subnet that its direct route does not reach (see `fallback`).
@@ -41,6 +42,10 @@ pub struct Routing {
     key: Option<PrivateKey>,
     /// `None` until the first node list arrives.
     pub peers: Option<Arc<[Peer]>>,
+    /// See [`Mesh::is_spread`].
+    pub is_spread: bool,
+    /// See [`Mesh::reached`].
+    reached: BTreeSet<String>,
     pub detours: BTreeMap<Cidr, Detour>,
     paths: BTreeMap<Cidr, PeerPath>,
     /// Path MTUs that are below the device MTU.
@@ -87,9 +92,9 @@ impl Routing {
     pub fn set_nodes(&mut self, rt: &mut Rt, config: &Config, peers: Arc<[Peer]>) -> Result<()> {
         let mut desired = peers::desired_paths(config, &self.uplinks, &peers);
         self.add_detours(config, &peers, &mut desired);
-        // One node's invalid data must not break the routes to the others.
-        let mut outcome = self.encrypted.as_mut().map_or(Ok(()), |device| device.set_peers(config, &peers, &desired));
         self.peers = Some(peers);
+        // One node's invalid data must not break the routes to the others.
+        let mut outcome = self.sync_wireguard(config, &desired);
 
         if desired.values().any(|path| matches!(path, PeerPath::Tunnel { .. })) {
             let previous_tunnel = self.tunnel;
@@ -121,6 +126,32 @@ impl Routing {
             }
         }
         outcome
+    }
+
+    pub fn mesh<'a>(&'a self, config: &'a Config) -> Mesh<'a> {
+        let peers = self.peers.as_deref().unwrap_or_default();
+        Mesh { config, uplink: self.uplinks[0], peers, reached: &self.reached }
+    }
+
+    fn sync_wireguard(&mut self, config: &Config, paths: &BTreeMap<Cidr, PeerPath>) -> Result<()> {
+        if self.encrypted.is_none() {
+            return Ok(());
+        }
+
+        self.is_spread = self.mesh(config).is_spread();
+        let remotes = self.mesh(config).remotes(paths);
+        self.encrypted.as_mut().map_or(Ok(()), |device| device.set_peers(remotes))
+    }
+
+    /// Sets the peers whose own tunnels work, from which the relays follow.
+    pub fn set_reached(&mut self, config: &Config, reached: BTreeSet<String>) -> Result<()> {
+        let previous = std::mem::replace(&mut self.reached, reached);
+        if previous == self.reached || self.peers.is_none() {
+            return Ok(());
+        }
+
+        // After a failure, the next call tries again.
+        self.sync_wireguard(config, &self.paths.clone()).inspect_err(|_| self.reached = previous)
     }
 
     /// Applies the detours to the direct routes in `paths`, and drops the other detours.
@@ -179,7 +210,7 @@ impl Routing {
         self.encrypted = None;
         let device = self.encrypted.insert(WireguardOverlay::start(rt, config)?);
         self.key.as_ref().map_or(Ok(()), |key| device.set_key(key.0))?;
-        device.set_peers(config, self.peers.as_deref().unwrap_or_default(), &self.paths)?;
+        self.sync_wireguard(config, &self.paths.clone())?;
         Ok(peers::bring_up(rt, config, encrypted::DEVICE, self.tunnel_mtu(config))?)
     }
 

@@ -2,7 +2,7 @@
 //! independent stacks.
 
 use crate::change::change;
-use crate::config::{Config, HostPort, PodNetworkOptions, Ranges, inner_address};
+use crate::config::{Config, HostPort, PodNetworkOptions, Ranges, inner_address, Overlay, tunnel_address};
 use crate::ipam::AddressPool;
 use crate::layout::{self, OWN_ADDRESSES, OWN_PODS, OWN_SOURCES, TABLE};
 use crate::loopback;
@@ -65,6 +65,8 @@ pub struct FamilyStack {
     pub policies: PolicyEnforcer,
     /// The source address of the node's own traffic.
     node_ip: IpAddr,
+    /// Set with WireGuard.
+    tunnel_ip: Option<IpAddr>,
     /// The cluster DNS address, if it is in this family. It is served locally, without NAT.
     dns_ip: Option<IpAddr>,
     dataplane: Dataplane,
@@ -102,6 +104,7 @@ impl FamilyStack {
             pool: AddressPool::new(ranges.pods),
             policies: PolicyEnforcer::open(family)?,
             node_ip,
+            tunnel_ip: (config.overlay == Overlay::Wireguard).then(|| tunnel_address(ranges.pods)),
             dns_ip,
             dataplane,
             programmed: None,
@@ -272,6 +275,7 @@ impl FamilyStack {
         self.dns_ip
             .into_iter()
             .chain([inner_address(self.ranges.pods)])
+            .chain(self.tunnel_ip)
             .map(move |ip| Address::host(loopback, ip, scope(ip)))
     }
 

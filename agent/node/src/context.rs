@@ -12,6 +12,7 @@ use skiff_devices::DeviceManager;
 use skiff_network::{Cidr, Config, Network, Overlay, Peer, Ranges};
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
+use skiff_proto::tunnels::TunnelReport;
 use skiff_volumes::VolumeManager;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -35,12 +36,16 @@ pub struct Agent {
     pub devices: DeviceManager,
     /// The peers that have kernel routes; `None` until the servers have listed them.
     pub routed_peers: watch::Sender<Option<Arc<Vec<Peer>>>>,
+    /// The tunnels that work. The outer `None` lasts until that is known, and the inner one means no report.
+    pub tunnels: watch::Sender<Option<Option<TunnelReport>>>,
     /// The newest revision that the kernel's rules reflect.
     pub applied_revision: watch::Sender<Option<u64>>,
     /// The load balancer addresses that this node holds.
     pub announced_ips: watch::Sender<BTreeSet<IpAddr>>,
     /// The nodes whose endpoints this node avoids without waiting for a leader.
     pub dead_nodes: watch::Sender<BTreeSet<String>>,
+    /// The nodes whose pod addresses have stopped responding to this one.
+    pub unreachable_nodes: watch::Sender<BTreeSet<String>>,
 }
 
 impl Agent {
@@ -75,9 +80,11 @@ impl Agent {
             storage,
             devices: DeviceManager::open(dir.join("devices.json"), skiff_runtime::boot_id()),
             routed_peers: watch::Sender::default(),
+            tunnels: watch::Sender::default(),
             applied_revision: watch::Sender::default(),
             announced_ips: watch::Sender::default(),
             dead_nodes: watch::Sender::default(),
+            unreachable_nodes: watch::Sender::default(),
             options,
             node_ips,
             welcome,
@@ -140,6 +147,7 @@ async fn start_network(
         node: options.node.clone(),
         ranges: parse(&welcome.pod_cidr)?.into_iter().map(ranges).collect::<anyhow::Result<_>>()?,
         node_ips: node_ips.to_vec(),
+        external_ips: options.network.node_external_ip.clone(),
         mtu: options.network.mtu,
         dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
         state_dir: dir.join("network"),

@@ -21,6 +21,7 @@ use std::path::Path;
 pub struct Machine {
     node: String,
     addresses: Vec<IpAddr>,
+    external_ips: Vec<IpAddr>,
     /// Without restricted labels, for which a server would reject the registration.
     labels: Vec<(String, String)>,
     taints: Vec<String>,
@@ -139,6 +140,7 @@ impl Machine {
             max_pods: options.settings.max_pods,
             node: node.to_owned(),
             addresses: addresses.to_vec(),
+            external_ips: options.network.node_external_ip.clone(),
             labels: labels.iter().filter(|(key, _)| !is_restricted(key)).cloned().collect(),
             taints: options.taints.clone(),
             ingress_ports: [ingress.http, ingress.https]
@@ -164,7 +166,8 @@ impl Machine {
 
     fn addresses(&self) -> Value {
         let internal_ips = self.addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip}));
-        internal_ips.chain([json!({"type": "Hostname", "address": self.node})]).collect()
+        let external_ips = self.external_ips.iter().map(|ip| json!({"type": "ExternalIP", "address": ip}));
+        internal_ips.chain(external_ips).chain([json!({"type": "Hostname", "address": self.node})]).collect()
     }
 
     /// The node's name.

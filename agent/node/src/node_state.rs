@@ -4,7 +4,7 @@ use crate::context::Agent;
 use crate::link::Link;
 use crate::metrics;
 use crate::network::derived::DerivedNetworkState;
-use crate::network::{dead_nodes, policy_revision};
+use crate::network::{dead_nodes, policy_revision, tunnels};
 use crate::tables::Tables;
 use anyhow::Context as _;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -29,6 +29,7 @@ pub async fn reconcile(agent: &Agent) -> TaskResult {
 
     let mut tables = agent.link.tables();
     let mut dead = agent.dead_nodes.subscribe();
+    let mut unreachable = agent.unreachable_nodes.subscribe();
     let mut state = AppliedState {
         agent,
         welcome: agent.welcome.clone(),
@@ -42,6 +43,7 @@ pub async fn reconcile(agent: &Agent) -> TaskResult {
     loop {
         let now = tables.wait_for(|tables| tables.desired.synced).await?.clone();
         let now = dead_nodes::without_endpoints(now, &dead.borrow_and_update());
+        let now = dead_nodes::preferring_others(now, &unreachable.borrow_and_update());
         let span = tracing::debug_span!("reconcile", revision = now.desired.revision);
         let has_failed = tasks::report(state.apply(&now).instrument(span).await).is_none();
 
@@ -49,6 +51,7 @@ pub async fn reconcile(agent: &Agent) -> TaskResult {
             () = tokio::time::sleep(RETRY), if has_failed => {}
             changed = tables.changed() => changed?,
             changed = dead.changed() => changed?,
+            changed = unreachable.changed() => changed?,
         }
     }
 }
@@ -110,7 +113,7 @@ impl AppliedState<'_> {
         self.report_policy_warnings();
 
         let begun = Instant::now();
-        let routes = self.apply_routes().await.context("could not set routes to other nodes");
+        let routes = self.apply_routes(now).await.context("could not set routes to other nodes");
         let rules = self.apply_rules().await.context("could not apply service rules");
         metrics::RULE_SYNCS.observe(&[], begun.elapsed());
         agent.dataplane.report_rule_sync(rules.is_ok());
@@ -157,13 +160,14 @@ impl AppliedState<'_> {
         self.policy_warnings.clone_from(&self.derived.policy_warnings);
     }
 
-    async fn apply_routes(&mut self) -> anyhow::Result<()> {
+    async fn apply_routes(&mut self, now: &Tables) -> anyhow::Result<()> {
         let peers = &self.derived.peers;
         if self.peers.as_ref() == Some(peers) {
             return Ok(());
         }
 
         tracing::debug!(peers = peers.len(), "applying routes: the other nodes have changed");
+        tunnels::adopt(self.agent, now).await?;
         let routed = self.agent.network.set_nodes(peers.to_vec()).await;
         self.agent.routed_peers.send_if_modified(|before| before.replace(peers.clone()) != *before);
         self.peers = routed.is_ok().then(|| peers.clone());

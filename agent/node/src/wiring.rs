@@ -10,7 +10,7 @@ use crate::kubelet::{self, Kubelet};
 use crate::link::Link;
 use crate::machine::{self, Machine};
 use crate::membership::{enrol, identity};
-use crate::network::{cni, dead_nodes, dns, encryption, probes};
+use crate::network::{cni, dead_nodes, dns, encryption, probes, tunnels};
 use crate::pods::{devices, images, manager, peers, shutdown, storage, streams};
 use crate::{admin, diagnostics, health, node_state};
 use anyhow::Context as _;
@@ -33,6 +33,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         anyhow::bail!("an agent creates namespaces, mounts and cgroups: it has to run as root");
     }
+
+    options.network.external_ips()?;
 
     let dir = options.data_dir.join("agent");
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
@@ -149,6 +151,8 @@ fn spawn_network_tasks(tasks: &AgentTasks) {
     }
     if options.overlay() == Overlay::Wireguard {
         tasks.spawn("wireguard-keys", encryption::rotate_keys);
+        tasks.spawn("wireguard-tunnels", tunnels::monitor);
+        tasks.spawn("wireguard-report", tunnels::publish);
     }
     if options.cni_dir.is_some() {
         tasks.spawn("cni-policy-warnings", cni::warn_of_policies);
@@ -182,7 +186,7 @@ fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value) -> Kub
         (pods.streams().clone(), settings, Some(agent.mounts.clone())),
         Arc::new(move |duration| agent.link.disconnect_for(duration)),
         Arc::new(move || agent.dataplane.metrics().boxed()),
-        diagnostics::route(&agent.network, &dns, agent.link.dir())
+        diagnostics::route(agent, &dns)
             .merge(crate::kubelet::merged_logs::route(pods.merged_logs())),
     )
 }

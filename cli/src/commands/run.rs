@@ -43,7 +43,7 @@ pub struct ServerArgs {
     /// Listen address of the API
     #[arg(long, default_value = "0.0.0.0:6443", help_heading = "Server")]
     listen: SocketAddr,
-    /// IP address to advertise to servers and agents [default: that of the default route]
+    /// IP address to advertise to servers and agents [default: --node-external-ip, or that of the default route]
     #[arg(long, help_heading = "Server")]
     advertise: Option<IpAddr>,
     /// Port for store replication between servers
@@ -282,11 +282,16 @@ impl ServerArgs {
 
     /// `matches` are those that `self` was parsed from.
     pub fn options(self, matches: &clap::ArgMatches) -> anyhow::Result<skiff_server::Options> {
-        let advertise = match self.advertise {
+        let external_ips = self.node.network.external_ips()?.to_vec();
+        let internal_ip = match self.advertise.filter(|ip| !external_ips.contains(ip)) {
             Some(address) => address,
             None if !self.listen.ip().is_unspecified() => self.listen.ip(),
-            None => skiff_daemon::address::default_address()?,
+            None => match self.node.network.node_ip.first().filter(|_| !external_ips.is_empty()) {
+                Some(node_ip) => *node_ip,
+                None => skiff_daemon::address::default_address()?,
+            },
         };
+        let advertise = self.advertise.or(external_ips.first().copied()).unwrap_or(internal_ip);
 
         let mut listen = self.listen;
         // A wildcard listener must cover the families of the advertised address and of the virtual IP.
@@ -301,8 +306,10 @@ impl ServerArgs {
         }
 
         let mut agent_flags = NodeArgs::explicit_flags(matches);
-        if self.node.network.node_ip.is_empty() {
-            agent_flags.push(format!("--node-ip={advertise}").into());
+        // Behind NAT, the agent detects and follows the machine's address itself, since the server's stays the same.
+        let is_behind_nat = external_ips.contains(&advertise) && self.listen.ip().is_unspecified();
+        if self.node.network.node_ip.is_empty() && !is_behind_nat {
+            agent_flags.push(format!("--node-ip={internal_ip}").into());
         }
 
         let open_firewall =
@@ -314,7 +321,8 @@ impl ServerArgs {
             data_dir: self.data_dir,
             listen,
             advertise,
-            advertise_is_detected: self.advertise.is_none() && self.listen.ip().is_unspecified(),
+            advertise_is_detected: self.advertise.is_none() && self.listen.ip().is_unspecified() && !is_behind_nat,
+            own_addresses: [internal_ip].into_iter().chain(external_ips).collect(),
             peer_port: self.peer_port,
             join: self.join.map(|address| (address, self.token.map(|token| token.0))),
             tls_san: self.tls_san,

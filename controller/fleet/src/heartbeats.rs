@@ -1,8 +1,8 @@
 //! Node heartbeats: the failure detector, and the revision that each node has applied.
 //!
 //! The detector is adaptive. A node is lost after a gap that is long relative to its own past intervals, and never
-//! before [`FailureDetector::silence_min`]. After a leader change or a pause of this server, gaps are measured from
-//! that moment.
+//! before [`FailureDetector::silence_min`]. A distant node gets more time, because each lost packet costs it round
+//! trips. After a leader change or a pause of this server, gaps are measured from that moment.
 
 use crate::health::HealthReports;
 use crate::indirect_probes::IndirectProbes;
@@ -85,6 +85,8 @@ struct Node {
     applied: u64,
     stopping: bool,
     needs_lease: bool,
+    /// The addition to its minimum timeout for its distance.
+    allowance: Duration,
     /// The CAs that it trusts, and the issuer of its certificate.
     trust_state: String,
 }
@@ -135,6 +137,7 @@ impl Heartbeats {
                 applied: 0,
                 stopping: false,
                 needs_lease: false,
+                allowance: Duration::ZERO,
                 trust_state: String::new(),
             }
         });
@@ -167,6 +170,13 @@ impl Heartbeats {
     pub(crate) fn set_needs_lease(&self, name: &str, needs_lease: bool) {
         if let Some(node) = self.nodes().get_mut(name) {
             node.needs_lease = needs_lease;
+        }
+    }
+
+    /// Records the round trip that a node has measured to this server.
+    pub(crate) fn set_round_trip(&self, name: &str, round_trip: Duration) {
+        if let Some(node) = self.nodes().get_mut(name) {
+            node.allowance = skiff_proto::round_trip::allowance(round_trip);
         }
     }
 
@@ -205,7 +215,7 @@ impl Heartbeats {
     /// Whether a silence exceeds the node's timeout, which is only computed if it could.
     fn is_past_limit(&self, node: &Node, silence: Duration, node_count: usize) -> bool {
         // The samples may predate a growth of the interval.
-        let limit_min = self.detector.silence_min.max(interval_at(node_count) * 2);
+        let limit_min = self.detector.silence_min.max(interval_at(node_count) * 2) + node.allowance;
         silence > limit_min && silence > self.detector.limit(node.intervals.iter().copied())
     }
 

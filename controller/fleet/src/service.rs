@@ -141,6 +141,7 @@ impl Fleet for FleetService {
                 }
                 heartbeats.set_trust_state(&node, beat.stance);
                 heartbeats.set_needs_lease(&node, beat.holds);
+                heartbeats.set_round_trip(&node, Duration::from_millis(beat.round_trip_ms.into()));
                 api.record_instance(&node, &beat.instance);
 
                 if let Some(usage) = beat.usage {

@@ -222,12 +222,19 @@ class Machine:
         for cgroup in self._cgroups:
             if (cgroup / "init").exists():
                 (cgroup / "init/cgroup.procs").write_text(str(self._init.pid))
+        self._connect()
+        return self
+
+    def outer_address(self):
+        """The address at which the operator reaches the machine. Behind 1:1 NAT, it has an external one."""
+        return getattr(self, "external", self.address)
+
+    def _connect(self):
         mac = f"02:00:00:00:00:{self.octet:02x}"
         self.bench.sh(
             f"ip link add {self.name} master bridge0 up type veth peer name eth0 address {mac} netns {self.pid}"
         )
         self.sh(f"ip address add {self.address}/24 dev eth0; ip link set eth0 up; ip route add default via {GATEWAY}")
-        return self
 
     def _boot_script(self, mounts):
         script = [
@@ -491,7 +498,7 @@ class Cluster:
         source = self.servers[0].data_dir / "server/admin.kubeconfig"
         text = wait_until("the server writes its kubeconfig", source.read_text)
         self.kubeconfig = self.bench.dir / "kubeconfig"
-        self.kubeconfig.write_text(text.replace("127.0.0.1", self.servers[0].address))
+        self.kubeconfig.write_text(text.replace("127.0.0.1", self.servers[0].outer_address()))
         pem = {
             key: base64.b64decode(data).decode() for key, data in re.findall(r'([\w-]+)-data"?: *"?([\w+/=]+)', text)
         }
@@ -514,7 +521,7 @@ class Cluster:
 
     def _request(self, method, path, server=None, **content):
         connection = http.client.HTTPSConnection(
-            (server or self.servers[0]).address, 6443, context=self._tls, timeout=10
+            (server or self.servers[0]).outer_address(), 6443, context=self._tls, timeout=10
         )
         with network_of(self.bench.pid), contextlib.closing(connection):
             connection.request(method, path, **content)

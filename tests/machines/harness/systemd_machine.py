@@ -89,6 +89,7 @@ class SystemdMachine(Machine):
             *(f"mkdir -p .{path}; mount --bind -o ro {path} .{path}" for path in shared),
             "mount -t tmpfs -o mode=755 run run; mount -t tmpfs -o mode=755 dev dev; mkdir dev/pts dev/shm",
             "cp -a /dev/{null,zero,full,random,urandom,tty} dev; ln -s pts/ptmx dev/ptmx",
+            "[ ! -e /dev/net/tun ] || { mkdir dev/net; cp -a /dev/net/tun dev/net; }",
             "mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts; mount -t tmpfs shm dev/shm",
             "mount -t proc proc proc; mount --bind proc/sys/net proc/sys/net; mount --rbind proc/sys proc/sys",
             "mount -o remount,bind,ro proc/sys",

@@ -29,17 +29,18 @@ pub fn guard(config: &Config) -> Result<()> {
             batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
         }
 
-        let outside_own_range = |field| Expr::within(field, ranges.pods, false);
-        // Peers accept only this node's pod addresses as sources, so masquerade others and never forward peers'
-        // traffic.
+        let cluster_ranges = config.cluster(*ranges);
+        let outside_cluster =
+            |field| cluster_ranges.iter().flat_map(|range| Expr::within(field, *range, false)).collect::<Vec<_>>();
+        // Peers accept only pod addresses as sources, so masquerade others. Relayed packets keep theirs for policies,
+        // and the receiver drops them unless it has chosen this node as the sender's relay.
         batch.add_rule(
             "source",
-            &[on_device(Load::OutputName, DEVICE), outside_own_range(Load::Source), vec![Expr::Masquerade]].concat(),
+            &[on_device(Load::OutputName, DEVICE), outside_cluster(Load::Source), vec![Expr::Masquerade]].concat(),
         );
         batch.add_rule(
             "in",
-            &[on_device(Load::InputName, DEVICE), outside_own_range(Load::Destination), verdict(Verdict::Drop)]
-                .concat(),
+            &[on_device(Load::InputName, DEVICE), outside_cluster(Load::Destination), verdict(Verdict::Drop)].concat(),
         );
 
         for (chain, device) in [("in", Load::InputName), ("out", Load::OutputName)] {
@@ -47,7 +48,7 @@ pub fn guard(config: &Config) -> Result<()> {
             for internal_device in [pods::DEVICES, "lo\0"] {
                 batch.add_rule(chain, &[on_device(device, internal_device), verdict(Verdict::Return)].concat());
             }
-            for range in config.cluster(*ranges) {
+            for &range in &cluster_ranges {
                 for field in [Load::Source, Load::Destination] {
                     batch.add_rule(chain, &[Expr::within(field, range, true), verdict(Verdict::Drop)].concat());
                 }

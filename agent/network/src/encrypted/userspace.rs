@@ -5,7 +5,7 @@ use super::sessions::Sessions;
 use anyhow::{Context as _, Result};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{setsockopt, sockopt};
-use skiff_netlink::wireguard::{Key, Remote};
+use skiff_netlink::wireguard::{Key, PeerStatus, Remote};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -24,10 +24,14 @@ const BATCH: usize = 64;
 const PACKET_BYTES_MAX: usize = 1 << 16;
 /// Absorbs 30 ms of scheduling delay at 1 Gbit/s.
 const SOCKET_BYTES: usize = 4 << 20;
+const STOPPED: &str = "the WireGuard thread has stopped: restart the agent";
 
 pub enum Command {
     Key(Key),
     Peers(BTreeMap<Key, Remote>),
+    Endpoint(Key, SocketAddr),
+    EndSession(Key),
+    Statuses(mpsc::Sender<BTreeMap<Key, PeerStatus>>),
 }
 
 /// Handle to the thread, which stops on drop.
@@ -61,8 +65,14 @@ impl Userspace {
     }
 
     pub fn send_command(&mut self, command: Command) -> Result<()> {
-        self.commands.send(command).ok().context("the WireGuard thread has stopped: restart the agent")?;
+        self.commands.send(command).ok().context(STOPPED)?;
         Ok(self.wakeup.write_all(&[0])?)
+    }
+
+    pub fn statuses(&mut self) -> Result<BTreeMap<Key, PeerStatus>> {
+        let (sender, response) = mpsc::channel();
+        self.send_command(Command::Statuses(sender))?;
+        response.recv().context(STOPPED)
     }
 }
 
@@ -93,6 +103,10 @@ fn run_loop(
         commands.try_iter().for_each(|command| match command {
             Command::Key(private) => sessions.set_key(private),
             Command::Peers(remotes) => sessions.set_peers(remotes),
+            Command::Endpoint(key, endpoint) => sessions.set_endpoint(key, endpoint),
+            Command::EndSession(key) => sessions.end_session(key),
+            // The requester is blocked on this channel, so it cannot have closed.
+            Command::Statuses(requester) => drop(requester.send(sessions.statuses())),
         });
         if last_tick.elapsed() >= Duration::from_millis(TICK_MS.into()) {
             last_tick = Instant::now();

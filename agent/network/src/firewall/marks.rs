@@ -3,16 +3,18 @@
 //!
 //! ```text
 //! input:    from a member: ICMP, or to one of Skiff's ports
+//!           across NAT: to WireGuard's port from anywhere
 //!           from a local pod; from any pod to the node's address in its pod range
 //! forward:  from a local pod
 //!           to a local pod from a pod or a member
 //!           to a pod after DNAT (Services, NodePorts, hostPorts)
 //!           to or from a pod on an established connection
+//!           across NAT: from one WireGuard peer to another
 //! ```
 
 use super::placement::{Hook, MARK};
 use crate::config::Protocol;
-use crate::{layout, pods};
+use crate::{encrypted, layout, pods};
 use anyhow::Result;
 use skiff_netlink::nft::{self, Batch, Chain, Data, Expr, Family, Kind, Load, Nft, REG_1};
 use skiff_netlink::{Cidr, octets};
@@ -34,6 +36,8 @@ pub struct Traffic {
     pub members: BTreeSet<IpAddr>,
     /// Open to members.
     pub ports: BTreeSet<(Protocol, u16)>,
+    /// WireGuard peers may come from any address, and this node may relay for them.
+    pub crosses_nat: bool,
     /// The kernel removes the table when this process exits.
     pub is_temporary: bool,
 }
@@ -109,10 +113,23 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
         mark(Hook::Input, &[&[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![icmp as u8])], &from_member]);
     }
 
+    let to_port = |protocol: Protocol, port: u16| {
+        [
+            Expr::Load(Load::Protocol, REG_1),
+            Expr::Equal(REG_1, vec![protocol.number()]),
+            Expr::Load(Load::DestinationPort, REG_1),
+            Expr::Equal(REG_1, port.to_be_bytes().to_vec()),
+        ]
+    };
     for (protocol, port) in &traffic.ports {
-        let protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
-        let port = [Expr::Load(Load::DestinationPort, REG_1), Expr::Equal(REG_1, port.to_be_bytes().to_vec())];
-        mark(Hook::Input, &[&protocol, &port, &from_member]);
+        mark(Hook::Input, &[&to_port(*protocol, *port), &from_member]);
+    }
+
+    if traffic.crosses_nat {
+        let [from_peer, to_peer] =
+            [Load::InputName, Load::OutputName].map(|device| Expr::name_starts_with(device, encrypted::DEVICE));
+        mark(Hook::Input, &[&to_port(Protocol::Udp, encrypted::UDP_PORT)]);
+        mark(Hook::Forward, &[&from_peer, &to_peer]);
     }
 
     for PodTraffic { own, cluster, by_device } in traffic.pods.iter().filter(|pods| family.has(pods.own.base())) {

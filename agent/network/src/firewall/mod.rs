@@ -51,7 +51,9 @@ impl Network {
         self.spawn("net-firewall", move |inner, rounds| {
             let report = |round| worker::publish(rounds, round);
             run(NODE_TABLE, report, || {
-                let (config, peers) = if_alive(&inner, |inner| (inner.config.clone(), inner.routing.peers.clone()))?;
+                let (config, peers, is_spread) = if_alive(&inner, |inner| {
+                    (inner.config.clone(), inner.routing.peers.clone(), inner.routing.is_spread)
+                })?;
                 let servers = servers();
                 let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
                 let local_servers = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
@@ -71,6 +73,7 @@ impl Network {
                     pods: config.ranges.iter().map(pods).collect(),
                     members: nodes.chain(servers.iter().map(SocketAddr::ip)).filter(|ip| !ip.is_loopback()).collect(),
                     ports: tcp.map(|port| (Protocol::Tcp, port)).chain(udp.map(|port| (Protocol::Udp, port))).collect(),
+                    crosses_nat: is_spread,
                     is_temporary: false,
                 })
             })

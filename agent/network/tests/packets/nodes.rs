@@ -42,6 +42,7 @@ fn config(state_dir: PathBuf, n: u8, overlay: Overlay) -> Config {
         node: format!("n{n}"),
         ranges: ranges("46", n),
         node_ips: node_ips("46", n),
+        external_ips: vec![],
         mtu: None,
         dns_ip: Some(IpAddr::from([10, 43, 0, 10])),
         state_dir,
@@ -62,6 +63,7 @@ pub fn peer(machines: &str, pods: &str, n: u8) -> Peer {
         node_ips: node_ips(machines, n),
         pod_cidrs: ranges(pods, n).iter().map(|ranges| ranges.pods).collect(),
         key: verified(&pair(n).claim("n"), "n"),
+        ..Peer::default()
     }
 }
 

@@ -11,6 +11,9 @@ pub struct NetworkArgs {
     /// the address used to reach the server]
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
+    /// Public IP address that NAT maps to this machine, at most one per family; on a server, the default of --advertise
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESS", value_parser = external_ip)]
+    pub node_external_ip: Vec<IpAddr>,
     /// Cross-node pod networking, the same on all nodes: direct routes with VXLAN fallback (auto), VXLAN, WireGuard
     /// encryption, or CNI plugins (none)
     #[arg(long, default_value = "auto", value_parser = ["auto", "vxlan", "wireguard", "none"], requires_if("none", "cni_dir"))]
@@ -41,7 +44,28 @@ pub struct NetworkArgs {
     pub(crate) ingress: crate::flags::ingress_args::IngressArgs,
 }
 
+fn external_ip(text: &str) -> Result<IpAddr, &'static str> {
+    let ip = text.parse::<IpAddr>().map_err(|_| "expected an IP address, without a host name or port")?.to_canonical();
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+
+    if is_special || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
+        return Err("other machines cannot reach this address; specify the one that NAT maps to this machine");
+    }
+    Ok(ip)
+}
+
 impl NetworkArgs {
+    /// The values of `--node-external-ip`.
+    pub fn external_ips(&self) -> anyhow::Result<&[IpAddr]> {
+        let ips = &self.node_external_ip[..];
+        let is_one_per_family = ips.len() < 2 || ips.len() == 2 && ips[0].is_ipv4() != ips[1].is_ipv4();
+        anyhow::ensure!(is_one_per_family, "--node-external-ip takes at most one IPv4 and one IPv6 address");
+        Ok(ips)
+    }
+
     pub fn overlay(&self) -> Overlay {
         match self.overlay.as_str() {
             "vxlan" => Overlay::Vxlan,

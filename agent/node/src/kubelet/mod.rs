@@ -158,7 +158,7 @@ impl Kubelet {
         Ok(Listener {
             link: agent.link.clone(),
             node: agent.options.node.clone(),
-            addresses: agent.node_ips.clone(),
+            addresses: [&agent.node_ips[..], &agent.options.network.node_external_ip].concat(),
             port: agent.options.settings.kubelet_port,
             certificate,
             routes: Self::kubelet_routes().with_state(self.clone()),

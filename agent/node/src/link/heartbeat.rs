@@ -1,16 +1,19 @@
 //! Heartbeat stream to one server. Responses set the heartbeat interval, renew the fencing lease and request probes.
 
 use super::failures::StreamFailures;
+use super::round_trip::{self, ObservedSocket};
 use super::stale::Lag;
 use super::{Link, RETRY};
 use parking_lot::Mutex;
 use skiff_client::grpc;
 use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::TaskResult;
+use skiff_health::placement::SOURCE_HEADER;
 use skiff_proto::fleet as pb;
 use skiff_runtime::boottime_ms;
 use skiff_types::fencing::LEASE_MS;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -65,7 +68,8 @@ impl Link {
     async fn stream_beats(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
         let mut redial = self.inner.redial.subscribe();
         let certificate = self.inner.own.pair().certificate;
-        let channel = self.quiet_channel(addr)?;
+        let socket = Arc::default();
+        let channel = self.quiet_channel(addr, Arc::downgrade(&socket))?;
 
         let (sender, beats) = mpsc::channel(4);
         let (report_reached, reached) = mpsc::channel(MAX_PROBE_RESULTS);
@@ -73,7 +77,7 @@ impl Link {
         let sent = SendTimes::default();
         tokio::select! {
             result = self.receive_responses((addr, channel), beats, &every_ms, &sent, &report_reached, failures) => Ok(result?),
-            () = self.send_beats(sender, &certificate, &every_ms, &sent, reached) => Ok(()),
+            () = self.send_beats(&socket, sender, &certificate, &every_ms, &sent, reached) => Ok(()),
             _ = redial.changed() => Ok(()),
         }
     }
@@ -89,6 +93,8 @@ impl Link {
     ) -> Result<(), tonic::Status> {
         let responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?;
         let cluster = skiff_client::cluster_id::ServerCluster::of(responses.metadata());
+        let source = responses.metadata().get(SOURCE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        self.inner.sources.lock().extend(source.map(|source| (addr.to_owned(), source)));
         let mut responses = responses.into_inner();
         let mut lag = Lag::default();
         failures.clear();
@@ -124,6 +130,7 @@ impl Link {
 
     async fn send_beats(
         &self,
+        socket: &ObservedSocket,
         sender: mpsc::Sender<pb::Beat>,
         certificate: &str,
         every_ms: &AtomicU64,
@@ -165,6 +172,7 @@ impl Link {
                 holds: self.inner.lease.receiver_count() > 1,
                 can_probe: !self.probe_ports().is_empty(),
                 reached: std::mem::take(&mut reached),
+                round_trip_ms: round_trip::observed_ms(socket),
                 responses: *self.inner.responses.lock(),
             };
 

@@ -6,6 +6,9 @@
 use super::Link;
 use anyhow::{Context as _, ensure};
 use futures_util::future::select_ok;
+use k8s_openapi::api::core::v1::Node;
+use skiff_network::inner_address;
+use skiff_proto::tunnels::TUNNELS;
 use skiff_types::fencing::annotation;
 use skiff_types::keys::NODE_KEY_HASH;
 use std::net::{IpAddr, SocketAddr};
@@ -28,16 +31,30 @@ impl Link {
 
     /// Succeeds if the holder of the node's key completes a handshake.
     pub(super) async fn probe(&self, name: &str) -> anyhow::Result<()> {
-        ensure!(!self.probe_ports().is_empty(), "the layer port and the kubelet API are disabled");
-
-        let tables = self.inner.tables.borrow().clone();
-        let node = tables.nodes.get(&(String::new(), name.to_owned())).context("the node is unknown")?;
-        let key_hash = annotation(node, NODE_KEY_HASH).context("the node has no key")?;
+        let node = self.node(name)?;
         let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let internal = addresses.find(|address| address.type_ == "InternalIP").context("the node has no address")?;
-        let ip: IpAddr = internal.address.parse()?;
+        let mut ips = vec![internal.address.parse()?];
 
-        let handshakes = self.probe_ports().iter().map(|port| Box::pin(handshake((ip, *port).into(), key_hash)));
+        // Behind NAT, only its tunnels reach the node.
+        let pod_cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok());
+        ips.extend(pod_cidr.filter(|_| annotation(&node, TUNNELS).is_some()).map(inner_address));
+
+        self.probe_at(name, &ips).await
+    }
+
+    fn node(&self, name: &str) -> anyhow::Result<Arc<Node>> {
+        self.inner.tables.borrow().nodes.get(&(String::new(), name.to_owned())).cloned().context("the node is unknown")
+    }
+
+    /// Like [`Link::probe`], at any of these addresses.
+    pub async fn probe_at(&self, name: &str, ips: &[IpAddr]) -> anyhow::Result<()> {
+        let node = self.node(name)?;
+        let key_hash = annotation(&node, NODE_KEY_HASH).context("the node has no key")?;
+
+        let addresses = ips.iter().flat_map(|ip| self.probe_ports().iter().map(|port| SocketAddr::new(*ip, *port)));
+        let handshakes: Vec<_> = addresses.map(|address| Box::pin(handshake(address, key_hash))).collect();
+        ensure!(!handshakes.is_empty(), "the layer port and the kubelet API are disabled");
         tokio::time::timeout(PROBE_TIMEOUT, select_ok(handshakes)).await??;
         Ok(())
     }

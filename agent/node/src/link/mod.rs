@@ -13,6 +13,7 @@ mod indirect_probe;
 mod outage;
 mod outbox;
 mod quiet;
+mod round_trip;
 mod split;
 mod stale;
 mod status;
@@ -41,7 +42,7 @@ use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
 use status::{StatusCorrections, is_status_stale};
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -69,10 +70,14 @@ struct Inner {
     /// The addresses that the servers advertise.
     servers: watch::Sender<Vec<String>>,
     gateway: Arc<Gateway>,
+    /// By server address.
+    round_trips: Mutex<HashMap<String, Duration>>,
     /// The address of the last session that worked.
     current: Mutex<String>,
     /// The connections on which servers currently send calls, by address.
     connected: Mutex<BTreeMap<String, Channel>>,
+    /// The address from which each server has received this node's heartbeats.
+    sources: Mutex<BTreeMap<String, std::net::IpAddr>>,
     /// Marked when `connected` or the list of servers changes.
     connection_changes: watch::Sender<()>,
     machine: Machine,
@@ -118,6 +123,15 @@ impl std::fmt::Display for ServerBehind {
     }
 }
 
+pub struct ConnectionAddresses {
+    /// As the server advertises it.
+    pub server: std::net::IpAddr,
+    /// The address that was dialed instead.
+    pub gateway: Option<std::net::IpAddr>,
+    /// This node's, as the server sees it. An older server does not say.
+    pub source: Option<std::net::IpAddr>,
+}
+
 /// The agent's connection to the servers. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
@@ -145,8 +159,10 @@ impl Link {
             fresher_server: watch::Sender::default(),
             servers: watch::Sender::new(enrolled.servers),
             gateway: Arc::new(Gateway::new(enrolled.given)),
+            round_trips: Mutex::default(),
             current: Mutex::default(),
             connected: Mutex::default(),
+            sources: Mutex::default(),
             connection_changes: watch::Sender::default(),
             machine,
             state: Mutex::default(),
@@ -283,16 +299,19 @@ impl Link {
     }
 
     pub fn channel(&self, addr: &str) -> anyhow::Result<Channel> {
+        self.observed_channel(addr, Weak::new())
+    }
+
+    fn observed_channel(&self, addr: &str, observer: Weak<round_trip::ObservedSocket>) -> anyhow::Result<Channel> {
         anyhow::ensure!(!self.is_in_drill(), "this node is disconnected by a drill");
         let Inner { trust, own, gateway, servers, .. } = &*self.inner;
-        let Some(server) = gateway.target(addr, &servers.borrow()) else {
-            return grpc::with_trust(addr, trust, Some(own));
-        };
-        let gateway = gateway.clone();
-        Ok(grpc::with_dialer(skiff_identity::client_with(trust, Some(own))?, grpc::FAST_KEEPALIVE, move |tls| {
-            let gateway = gateway.clone();
-            async move { gateway.dial(server, tls).await }
-        }))
+        let behind_gateway = gateway.target(addr, &servers.borrow());
+        let keepalive = grpc::FAST_KEEPALIVE + self.allowance(addr) / 2;
+
+        let link = self.clone();
+        let addr = addr.to_owned();
+        let dial = move |tls| link.clone().dial(addr.clone(), behind_gateway, observer.clone(), tls);
+        Ok(grpc::with_dialer(skiff_identity::client_with(trust, Some(own))?, keepalive, dial))
     }
 
     /// Whether this node is connected to more than half of the servers.
@@ -306,6 +325,17 @@ impl Link {
         let advertised = self.advertised();
         let connected = self.inner.connected.lock();
         advertised.iter().filter(|server| !connected.contains_key(*server)).flat_map(|server| server.parse()).collect()
+    }
+
+    /// The addresses of the connection to each server.
+    pub fn connection_addresses(&self) -> Vec<ConnectionAddresses> {
+        let servers: Vec<_> = self.inner.connected.lock().keys().cloned().collect();
+        let describe = |addr: &String| {
+            let server: std::net::SocketAddr = addr.parse().ok()?;
+            let source = self.inner.sources.lock().get(addr).copied();
+            Some(ConnectionAddresses { server: server.ip(), gateway: self.inner.gateway.used_for(server), source })
+        };
+        servers.iter().filter_map(describe).collect()
     }
 
     /// Changes when this node gains or loses a server.
@@ -651,7 +681,7 @@ impl Link {
         let mut redial = self.inner.redial.subscribe();
         let mut servers = self.inner.servers.subscribe();
         let is_only_server = servers.borrow().len() == 1;
-        let channel = if is_only_server { self.quiet_channel(addr) } else { self.channel(addr) }?;
+        let channel = if is_only_server { self.quiet_channel(addr, Weak::new()) } else { self.channel(addr) }?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
         self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
         self.inner.connection_changes.send_replace(());

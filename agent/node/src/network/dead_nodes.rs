@@ -9,6 +9,7 @@ use crate::tables::Tables;
 use futures_util::{StreamExt as _, stream};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use skiff_daemon::tasks::TaskResult;
+use skiff_network::inner_address;
 use skiff_routing::outage::LOST;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -21,6 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const INTERVAL: Duration = Duration::from_millis(300);
 /// Allows for one retransmission.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
+/// The same across long round trips.
+const DISTANT_PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
 /// For a server whose connection has already failed.
 const SERVER_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Limits the rate of probes, because all nodes of a large cluster may be sending them.
@@ -75,8 +78,16 @@ fn probes(agent: &Agent, missing_servers: &[SocketAddr], has_majority: bool) -> 
     let port = agent.ports().into_iter().find(|port| *port != 0).filter(|_| !has_majority);
     let peers = agent.routed_peers.borrow().clone().unwrap_or_default();
 
+    let is_spread = agent.network.is_spread();
+
     let probes = peers.iter().filter_map(|peer| {
-        let (address, timeout) = match missing_servers.iter().find(|server| peer.node_ips.contains(&server.ip())) {
+        let is_at = |server: &&SocketAddr| peer.node_ips.iter().chain(&peer.external_ips).any(|ip| *ip == server.ip());
+        let (address, timeout) = match missing_servers.iter().find(is_at) {
+            // Behind NAT, only its tunnels reach a node.
+            server if is_spread => {
+                let port = server.map(SocketAddr::port).or(port)?;
+                (SocketAddr::new(inner_address(*peer.pod_cidrs.first()?), port), DISTANT_PROBE_TIMEOUT)
+            }
             Some(server) => (*server, SERVER_PROBE_TIMEOUT),
             None => (SocketAddr::new(*peer.node_ips.first()?, port?), PROBE_TIMEOUT),
         };
@@ -97,7 +108,23 @@ async fn name_if_dead(probe: Probe, at: Instant) -> Option<String> {
 
 /// Treats the endpoints on `dead` nodes as the leader treats those of a suspected node: they are marked as lost, and
 /// withdrawn unless they are the last ones of their Service.
-pub fn without_endpoints(mut tables: Arc<Tables>, dead: &BTreeSet<String>) -> Arc<Tables> {
+pub fn without_endpoints(tables: Arc<Tables>, dead: &BTreeSet<String>) -> Arc<Tables> {
+    avoid(tables, dead, LastEndpoints::AreLost)
+}
+
+/// Withdraws the endpoints on nodes that run but do not respond in their pod ranges. A Service's last ones stay as they
+/// are, because a firewall may only drop the probes.
+pub fn preferring_others(tables: Arc<Tables>, unreachable: &BTreeSet<String>) -> Arc<Tables> {
+    avoid(tables, unreachable, LastEndpoints::Stay)
+}
+
+#[derive(PartialEq)]
+enum LastEndpoints {
+    AreLost,
+    Stay,
+}
+
+fn avoid(mut tables: Arc<Tables>, dead: &BTreeSet<String>, last: LastEndpoints) -> Arc<Tables> {
     if dead.is_empty() {
         return tables;
     }
@@ -113,6 +140,9 @@ pub fn without_endpoints(mut tables: Arc<Tables>, dead: &BTreeSet<String>) -> Ar
                 slices.iter().filter(|other| other.address_type == slice.address_type && other.ports == slice.ports);
             let has_others =
                 alike.flat_map(|other| other.endpoints.iter().flatten()).any(|one| is_ready(one) && !is_dead(one));
+            if !has_others && last == LastEndpoints::Stay {
+                continue;
+            }
 
             let key = (service.0.clone(), slice.metadata.name.clone().unwrap_or_default());
             Arc::make_mut(&mut tables).slices.insert(key, Arc::new(mark_lost(slice, is_dead, has_others)));
@@ -147,7 +177,7 @@ mod tests {
     use skiff_proto::fleet::Object;
 
     /// Each slice lists the nodes of its endpoints. The result has the nodes of the ready ones, and the lost addresses.
-    fn after_loss_of_node_1(slices: &[&[u8]]) -> (String, String) {
+    fn after_loss_of_node_1(slices: &[&[u8]], last: LastEndpoints) -> (String, String) {
         let object = |resource: &str, name: String, json: Value| Object {
             resource: resource.into(),
             namespace: "d".into(),
@@ -166,7 +196,7 @@ mod tests {
 
         let mut tables = Tables::default();
         tables.apply(&objects, 1, true);
-        let tables = without_endpoints(Arc::new(tables), &["1".to_owned()].into());
+        let tables = avoid(Arc::new(tables), &["1".to_owned()].into(), last);
 
         let endpoints = tables.slices.values().flat_map(|slice| slice.endpoints.iter().flatten());
         let ready = endpoints.filter(|endpoint| endpoint.conditions.is_none()).flat_map(|one| one.node_name.clone());
@@ -177,12 +207,15 @@ mod tests {
     #[test]
     fn endpoints_of_dead_nodes_are_withdrawn_unless_they_are_the_last() {
         let check = |slices: &[&[u8]], ready: &str, lost: &str| {
-            assert_eq!(after_loss_of_node_1(slices), (ready.into(), lost.into()), "{slices:?}");
+            assert_eq!(after_loss_of_node_1(slices, LastEndpoints::AreLost), (ready.into(), lost.into()), "{slices:?}");
         };
 
         check(&[&[2, 3]], "23", "");
         check(&[&[1, 2]], "2", "10.42.1.2");
         check(&[&[1], &[2]], "2", "10.42.1.2");
         check(&[&[1]], "1", "10.42.1.2");
+
+        assert_eq!(after_loss_of_node_1(&[&[1, 2]], LastEndpoints::Stay), ("2".into(), "10.42.1.2".into()));
+        assert_eq!(after_loss_of_node_1(&[&[1]], LastEndpoints::Stay), ("1".into(), String::new()));
     }
 }

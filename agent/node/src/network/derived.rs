@@ -4,6 +4,7 @@
 //! Updates are incremental: the diff between the previous and current tables selects the services and nodes to
 //! recompute. The result depends only on the current tables, not on the order of changes.
 
+use super::external::{self, InternalAddresses};
 use super::isolation::{NamespaceEvaluator, PodTraits};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -11,9 +12,13 @@ use skiff_daemon::supervise;
 use skiff_network::policies::state::{Member, Policies};
 use skiff_network::{Cidr, Peer, ProtectedAddresses, ServiceState, rules};
 use skiff_pods::{Key, PodEvent};
+use skiff_proto::tunnels::TunnelReport;
+use skiff_types::node_labels::CONTROL_PLANE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+
+const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
 /// The node's desired network state, updated incrementally from the tables.
 pub struct DerivedNetworkState {
@@ -24,6 +29,9 @@ pub struct DerivedNetworkState {
     servers: Vec<IpAddr>,
     /// Addresses that no Service may claim: the cluster's ranges, nodes and servers.
     protected: ProtectedAddresses,
+    /// The addresses of this node, and of it and the servers that share its network.
+    own_addresses: InternalAddresses,
+    nearby_addresses: InternalAddresses,
     pub rules: ServiceState,
     /// By Service: the addresses that this node announces on its L2 segment.
     pub announced: BTreeMap<Key, Vec<IpAddr>>,
@@ -43,28 +51,35 @@ struct NodeAddresses {
     addresses: Vec<IpAddr>,
     /// `None` until the node has a pod CIDR.
     peer: Option<Peer>,
+    tunnels: Option<TunnelReport>,
+    is_server: bool,
 }
 
 impl NodeAddresses {
     fn of(node: &Node) -> NodeAddresses {
         let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        let of_type = |kind: &str| {
+            addresses().filter(|address| address.type_ == kind).flat_map(|address| address.address.parse()).collect()
+        };
+        let tunnels = TunnelReport::of(node.metadata.annotations.as_ref());
         let peer = || {
             let spec = node.spec.as_ref()?;
             let ranges = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
             let peer = Peer {
                 name: node.metadata.name.clone()?,
-                node_ips: addresses()
-                    .filter(|address| address.type_ == "InternalIP")
-                    .flat_map(|address| address.address.parse())
-                    .collect(),
+                node_ips: of_type("InternalIP"),
+                external_ips: of_type("ExternalIP"),
                 pod_cidrs: ranges.iter().flat_map(|range| range.parse()).collect(),
                 key: super::encryption::key_of(node),
+                reaches: tunnels.as_ref().map(|report| report.0.keys().cloned().collect()),
             };
             (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
         };
         NodeAddresses {
             addresses: addresses().filter_map(|address| address.address.parse().ok()).collect(),
             peer: peer(),
+            tunnels,
+            is_server: node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE)),
         }
     }
 }
@@ -79,6 +94,8 @@ impl DerivedNetworkState {
             nodes: BTreeMap::new(),
             servers: Vec::new(),
             protected: ProtectedAddresses { ranges, ..ProtectedAddresses::default() },
+            own_addresses: InternalAddresses::new(),
+            nearby_addresses: InternalAddresses::new(),
             rules: ServiceState::default(),
             policies: Policies::default(),
             policy_warnings: BTreeMap::new(),
@@ -99,6 +116,7 @@ impl DerivedNetworkState {
                 tables.desired.services.get(service).is_some_and(|service| rules::is_external(service))
             };
             services.extend(tables.desired.services.keys().filter(is_external).cloned());
+            services.insert((API_SERVICE.0.into(), API_SERVICE.1.into()));
         }
 
         let own_node = tables.nodes.get(&(String::new(), self.local_node.node.clone()));
@@ -122,7 +140,15 @@ impl DerivedNetworkState {
         let service = tables.desired.services.get(key);
         let slices = tables.slices_of(key);
         let ports = service.map(|service| rules::ports(service, &slices, &self.local_node, &self.protected));
-        self.rules.set(namespace, name, ports.unwrap_or_default());
+        let mut ports = ports.unwrap_or_default();
+        for (_, port) in &mut ports {
+            external::add_internal_balancer_ips(port, &self.own_addresses);
+            if (namespace.as_str(), name.as_str()) == API_SERVICE {
+                external::prefer_internal_endpoints(port, &self.nearby_addresses);
+            }
+        }
+
+        self.rules.set(namespace, name, ports);
         let translation = service.and_then(|service| rules::translation(service, &slices));
         self.rules.all_ports.set(key, translation);
 
@@ -220,7 +246,7 @@ impl DerivedNetworkState {
         has_changed
     }
 
-    /// Returns true if the protected addresses changed.
+    /// Returns true if the protected or the translated addresses changed.
     fn update_nodes(&mut self, tables: &Tables, servers: &[IpAddr]) -> bool {
         let mut has_moved = false;
         for ((_, name), _, after) in self.applied.nodes.differences(&tables.nodes) {
@@ -251,10 +277,32 @@ impl DerivedNetworkState {
         let nodes = self.nodes.values().flat_map(|node_addresses| node_addresses.addresses.iter());
         let addresses = nodes.chain(servers).copied().collect();
         let others = self.nodes.iter().filter(|(name, _)| **name != self.local_node.node);
-        let others = others.flat_map(|(_, node_addresses)| node_addresses.addresses.iter().copied()).collect();
+        let others = others.flat_map(|(_, node_addresses)| node_addresses.addresses.iter().copied());
+        // A node behind another router may have this node's address.
+        let own = self.nodes.get(&self.local_node.node).map_or(&[][..], |node_addresses| &node_addresses.addresses);
+        let others = others.filter(|ip| !own.contains(ip)).collect();
+
         let protected = ProtectedAddresses { addresses, others, ..self.protected.clone() };
         let has_changed = protected != self.protected;
         self.protected = protected;
+        self.update_translations() || has_changed
+    }
+
+    /// Returns true if they changed. Without a report of its tunnels, a node shares a network with all others.
+    fn update_translations(&mut self) -> bool {
+        let own_node = self.nodes.get(&self.local_node.node);
+        let report = own_node.and_then(|node| node.tunnels.as_ref());
+        let pairs = |peer: &Peer| external::pairs(&peer.node_ips, &peer.external_ips);
+
+        let own = own_node.and_then(|node| node.peer.as_ref()).map(pairs).unwrap_or_default();
+        // Any node can report a server's address as its external one, but only a server can give its Node the role.
+        let servers = self.peers.iter().filter(|peer| self.nodes.get(&peer.name).is_some_and(|node| node.is_server));
+        let neighbours = servers.filter(|peer| report.is_none_or(|report| report.is_on_lan(&peer.name)));
+        let nearby: InternalAddresses = neighbours.flat_map(pairs).chain(own.clone()).collect();
+
+        let has_changed = own != self.own_addresses || nearby != self.nearby_addresses;
+        self.own_addresses = own;
+        self.nearby_addresses = nearby;
         has_changed
     }
 }

@@ -24,6 +24,7 @@ fn config(host: &ContainerHost) -> anyhow::Result<Config> {
     Ok(Config {
         node: "containers".into(),
         ranges: vec![Ranges { pods: Cidr::around(cluster.base(), 24), cluster, services }],
+        external_ips: Vec::new(),
         node_ips: vec![node_ip.context("this machine has no default route; use --network host, or none")?],
         mtu: None,
         dns_ip: None,

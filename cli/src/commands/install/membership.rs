@@ -65,7 +65,8 @@ impl Membership {
         others.extend(settings.get("join").and_then(|address| grpc::server_address(&address).ok()));
 
         // A clone or a replaced server shares its name with a member that must stay.
-        let is_own = |member: &Member| member.name == name && is_local(&member.api_addr);
+        let external_ips = settings.get("node-external-ip").unwrap_or_default();
+        let is_own = |member: &Member| member.name == name && is_local(&member.api_addr, &external_ips);
         let requests = others.into_iter().map(|address| Membership::read(api.at(address), is_own));
         let responses = futures_util::future::join_all(requests).await;
         local.into_iter().chain(responses.into_iter().flatten()).min_by_key(|response| !has_quorum(&response.members))
@@ -87,8 +88,9 @@ impl Membership {
     }
 }
 
-fn is_local(address: &str) -> bool {
-    address.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+fn is_local(address: &str, external_ips: &str) -> bool {
+    let Ok(address) = address.parse::<SocketAddr>() else { return false };
+    external_ips.split(',').any(|ip| ip.parse() == Ok(address.ip())) || UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
 fn is_voter(member: &Member) -> bool {

@@ -8,9 +8,12 @@ use skiff_json::json;
 use skiff_objects::reads::{self, PodReferences};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
+use skiff_proto::tunnels::{self, TUNNELS};
 use skiff_routing::annotations::{FULL_SPEC, Settings};
 use skiff_routing::restrictions::Restriction;
+use skiff_types::cut_off;
 use skiff_types::keys::WIREGUARD_KEY;
+use skiff_types::node_labels::CONTROL_PLANE;
 use skiff_view::{Identity, Key, Resource, without_metadata_fields};
 use std::sync::Arc;
 
@@ -74,7 +77,7 @@ pub fn reads(pod: &[u8]) -> PodReferences {
     reads
 }
 
-/// A node's summary for its peers: addresses, pod CIDRs and keys. Conditions are omitted because they change often.
+/// A node's summary for its peers: addresses, pod CIDRs, keys and tunnels. Most conditions are omitted: they change often.
 /// Returns `None` until the node has addresses, since each broadcast is costly in a large cluster.
 pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
@@ -93,6 +96,20 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let key = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(WIREGUARD_KEY));
     if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
         summary["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
+    }
+    let report = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(TUNNELS));
+    if let Some(report) = report.filter(|report| report.len() <= tunnels::BYTES_MAX) {
+        summary["metadata"]["annotations"][TUNNELS] = json!(report);
+    }
+    // Its neighbours reach such a server at its internal address.
+    let is_server = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
+    if is_server && addresses.iter().any(|address| address.type_ == "ExternalIP") {
+        summary["metadata"]["labels"] = json!({CONTROL_PLANE: ""});
+    }
+
+    // Peers probe such a node at once, and not only when its turn comes.
+    if cut_off::is_cut_off(node) {
+        summary["status"]["conditions"] = json!([{"type": cut_off::PODS_UNREACHABLE, "status": "True"}]);
     }
 
     // Peers do not read the UID, which would be a tenth of the node table.

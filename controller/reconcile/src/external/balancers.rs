@@ -156,7 +156,10 @@ fn desired_ingress_points(
         ports: Some(ports(service)),
     };
     let nodes_max = (STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1);
-    eligible.take(nodes_max).map(to_ingress).collect()
+    let mut points: Vec<_> = eligible.take(nodes_max).map(to_ingress).collect();
+    // Nodes behind different routers may have the same address.
+    points.dedup();
+    points
 }
 
 /// The Service's previous ingress points, without nodes that were deleted or excluded since.

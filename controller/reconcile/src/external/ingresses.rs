@@ -86,7 +86,8 @@ impl Controller for Ingresses {
         let nodes = serving_nodes(context)
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
-        let desired: Vec<_> = with_virtual_ip(context, nodes).into_iter().map(|(address, _)| address).collect();
+        let mut desired: Vec<_> = with_virtual_ip(context, nodes).into_iter().map(|(address, _)| address).collect();
+        desired.dedup();
         plan.actions.extend(problems(context.view, key, ingress, &conflicts).into_iter().filter_map(event));
 
         // Any controller may take an Ingress without a class.

@@ -80,12 +80,14 @@ fn with_virtual_ip<'n>(
     nodes
 }
 
-/// The node's first internal address of each IP family.
+/// The address of each IP family at which clients reach the node: its external one, or else its first internal one.
 fn addresses(node: &Node) -> Vec<String> {
     let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    let first =
-        |is_ipv6| addresses().find(|address| address.type_ == "InternalIP" && address.address.contains(':') == is_ipv6);
-    [false, true].into_iter().filter_map(first).map(|address| address.address.clone()).collect()
+    let first = |kind: &str, is_ipv6| {
+        addresses().find(|address| address.type_ == kind && address.address.contains(':') == is_ipv6)
+    };
+    let preferred = |is_ipv6| first("InternalIP", is_ipv6).map(|own| first("ExternalIP", is_ipv6).unwrap_or(own));
+    [false, true].into_iter().filter_map(preferred).map(|address| address.address.clone()).collect()
 }
 
 fn is_local(service: &Service) -> bool {

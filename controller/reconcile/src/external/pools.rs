@@ -4,7 +4,7 @@
 //! a new node breaks connections.
 
 use super::ports::ingress_points;
-use super::{addresses, is_local, nodes_with_pods, serving_nodes};
+use super::{is_local, nodes_with_pods, serving_nodes};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -27,7 +27,8 @@ pub(super) fn plan(context: &Context<'_>, plan: &mut Plan) {
     free.retain(|ip| Some(*ip) != context.settings.virtual_ip);
     let retained: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
     // Node addresses are excluded only now, so a node cannot take an address from a Service by claiming it.
-    for ip in context.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
+    let reported = context.view.nodes.values().flat_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
+    for ip in reported.flat_map(|entry| entry.address.parse::<IpAddr>()) {
         free.remove(&ip);
     }
 

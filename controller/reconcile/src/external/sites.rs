@@ -395,7 +395,7 @@ fn external_ip_obstacle(view: &View, key: &Key, ip: &str, port: &ServicePort) ->
 /// Whether a node reports this address as one of its own.
 pub fn has_address(node: &Node, ip: &str) -> bool {
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.any(|address| address.type_ == "InternalIP" && address.address == ip)
+    addresses.any(|address| address.type_.ends_with("IP") && address.address == ip)
 }
 
 fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {

@@ -18,6 +18,8 @@ pub struct Options {
     pub advertise: IpAddr,
     /// `advertise` was autodetected, so the server follows changes of the host's address.
     pub advertise_is_detected: bool,
+    /// The machine's own address and then its external ones, which the certificate names too.
+    pub own_addresses: Vec<IpAddr>,
     pub peer_port: u16,
     /// `host:port` of a server of the cluster to join, and a server's token, which is needed only the first time.
     pub join: Option<(String, Option<String>)>,
@@ -116,7 +118,20 @@ pub type OpenFirewall = fn([u16; 2], PeerAddresses) -> anyhow::Result<()>;
 /// Returns the current addresses of the other servers.
 pub type PeerAddresses = Box<dyn Fn() -> Option<std::collections::BTreeSet<IpAddr>> + Send>;
 
+/// Why the server `name` and a virtual IP exclude each other.
+pub(crate) fn nat_objection(name: &str) -> String {
+    format!(
+        "the server {name} is reached through NAT (--node-external-ip), but a virtual IP moves only between servers \
+         that share a network"
+    )
+}
+
 impl Options {
+    /// Whether others reach this server at an address that its machine does not have.
+    pub(crate) fn is_behind_nat(&self) -> bool {
+        self.own_addresses.first() != Some(&self.advertise)
+    }
+
     /// Returns the advertised API address.
     pub(crate) fn api_addr(&self) -> String {
         SocketAddr::new(self.advertise, self.listen.port()).to_string()

@@ -21,6 +21,8 @@ pub fn subject(server: &ServerState, node: &str, is_own: bool, addresses: &[Stri
     hosts.extend(server.virtual_ip.get().map(|ip| ip.to_string()));
     if is_own {
         hosts.retain(|host| ![options.name.clone(), options.advertise.to_string()].contains(&without_port(host)));
+    } else {
+        hosts.extend(options.own_addresses.iter().map(IpAddr::to_string));
     }
     let services = Cidr::list(&options.service_cidr).unwrap_or_default();
     Reserved { hosts, services }.subject(node, addresses)
@@ -55,8 +57,8 @@ impl Reserved {
                 && !self.contains_host(&address.to_string())
         };
 
-        // One address per IP family.
-        let addresses = addresses.iter().take(2).filter_map(|text| Some(text.parse::<IpAddr>().ok()?.to_canonical()));
+        // An internal and an external address per IP family.
+        let addresses = addresses.iter().take(4).filter_map(|text| Some(text.parse::<IpAddr>().ok()?.to_canonical()));
         let names = if is_reserved { Vec::new() } else { vec![node.to_owned()] };
         Subject::Kubelet { name: node.to_owned(), names, addresses: addresses.filter(is_free).collect() }
     }

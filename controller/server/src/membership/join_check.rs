@@ -6,8 +6,8 @@ use super::embedded_agent;
 use crate::ServerState;
 use crate::backup::restored::FORMER_SERVER_KEYS;
 use crate::config::files::ServerFiles;
-use crate::config::flags::{CLUSTER_CIDR, SERVICE_CIDR, Values};
-use crate::config::options::Options;
+use crate::config::flags::{CLUSTER_CIDR, SERVICE_CIDR, VIRTUAL_IP, Values};
+use crate::config::options::{Options, nat_objection};
 use crate::settings::decide::{self, Entry, Record};
 use crate::settings::local::LocalCopy;
 use crate::settings::sync;
@@ -60,9 +60,13 @@ async fn query(options: &Options) -> anyhow::Result<Option<Record>> {
     } else {
         skiff_json::from_slice(&response.settings_json).context("decoding the cluster's settings")?
     };
+    let has_virtual_ip = values.get(VIRTUAL_IP).is_some_and(|values| !values.concat().is_empty());
     let record = values.into_iter().map(|(flag, values)| (flag, Entry { values, ..Entry::default() })).collect();
 
     let mut conflicts = decide::conflicts(&record, &options.settings.flags);
+    if has_virtual_ip && options.is_behind_nat() {
+        conflicts.push(format!("{}: join this machine as an agent, or remove the cluster's --virtual-ip", nat_objection(name)));
+    }
     if response.is_voter_name {
         conflicts.push(format!(
             "the name {name:?} belongs to a server of the cluster: choose another --name or, if this machine replaces \

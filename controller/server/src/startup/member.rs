@@ -120,6 +120,7 @@ fn subject(options: &Options, service_cidr: ServiceCidr) -> Subject {
     names.push("kubernetes.default.svc.cluster.local".into());
     names.push(options.name.clone());
     let mut addresses = vec![options.advertise, IpAddr::from(Ipv4Addr::LOCALHOST), service_cidr.nth(1)];
+    addresses.extend(options.own_addresses.iter().filter(|ip| **ip != options.advertise));
 
     for san in &options.tls_san {
         match san.parse() {

@@ -1,6 +1,6 @@
 //! Serves `skiff storage`. A request only checks and stores the spec, and the leader carries it out.
 
-use super::{guards, machines, stored};
+use super::{guards, machines, one_network, stored};
 use crate::ServerState;
 use crate::volumes::check_servers;
 use anyhow::{Result, anyhow, bail, ensure};
@@ -132,6 +132,7 @@ async fn enable(
     } else {
         try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?
     };
+    one_network::check(server, candidates.iter().map(|candidate| &candidate.machine.node))?;
     Ok((edit::create(&candidates, size_bytes, image.unwrap_or_default())?, true))
 }
 
@@ -169,6 +170,8 @@ async fn reconfigure(server: &ServerState, World { mut spec, ceph, .. }: World, 
             replace.iter().try_for_each(|old| edit::remove(&mut spec, old))?;
 
             if !edit::holds_copy(&spec, &machine, size_bytes)? {
+                let staying = spec.daemons().filter(|daemon| !daemon.is_leaving()).map(|daemon| &daemon.node);
+                one_network::check(server, staying.chain([&machine.node]))?;
                 edit::add(&mut spec, &machines::survey(server, machine).await?, size_bytes)?;
             }
             if replace.is_some() {

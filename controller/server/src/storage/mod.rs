@@ -7,6 +7,7 @@ mod failover;
 mod faults;
 mod guards;
 mod machines;
+mod one_network;
 mod stored;
 mod task;
 

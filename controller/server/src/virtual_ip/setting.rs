@@ -1,9 +1,12 @@
 //! Validates `--virtual-ip`, and applies the cluster's value to a running server.
 
+use crate::config::options::nat_objection;
 use crate::credentials::renew;
 use crate::{Options, ServerState};
 use anyhow::{Context as _, bail, ensure};
+use skiff_store::Member;
 use skiff_types::cidr::Cidr;
+use skiff_view::Key;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -42,6 +45,11 @@ pub fn ensure_unused(owners: &BTreeSet<[u8; 6]>) -> anyhow::Result<()> {
 
 /// Checks an address that the cluster does not have yet. `server` is `None` before the cluster is created.
 pub async fn check_new(options: &Options, server: Option<&ServerState>, ip: IpAddr) -> anyhow::Result<()> {
+    let behind_nat = options.is_behind_nat().then(|| options.name.clone());
+    if let Some(name) = behind_nat.or_else(|| server.and_then(member_behind_nat)) {
+        bail!("cannot use --virtual-ip {ip}: {}. Omit the flag, and list the servers in DNS", nat_objection(&name));
+    }
+
     let checked = async {
         server.map_or(Ok(()), |server| check_objects(server, ip))?;
         check_ranges(options, ip)?;
@@ -54,6 +62,19 @@ pub async fn check_new(options: &Options, server: Option<&ServerState>, ip: IpAd
             "cannot use --virtual-ip {ip}: {reason:#}. Choose an unused address of the servers' subnet, or omit the flag"
         )
     })
+}
+
+/// A server that advertises an address which its machine does not have.
+fn member_behind_nat(server: &ServerState) -> Option<String> {
+    let view = server.view.read();
+    let is_behind_nat = |member: &Member| {
+        let advertised = member.client_addr.parse::<SocketAddr>().ok()?.ip();
+        let addresses = view.nodes.get(&Key::new("", &member.name))?.status.as_ref()?.addresses.as_ref()?;
+        let has = |kind: &str| addresses.iter().any(|one| one.type_ == kind && one.address.parse() == Ok(advertised));
+        Some(has("ExternalIP") && !has("InternalIP"))
+    };
+
+    server.store.members().into_iter().find(|member| is_behind_nat(member) == Some(true)).map(|member| member.name)
 }
 
 fn check_ranges(options: &Options, ip: IpAddr) -> anyhow::Result<()> {

@@ -1,0 +1,213 @@
+"""One cluster of a public machine, one behind 1:1 NAT, and two behind home routers with the same private address."""
+
+import contextlib
+import socket
+
+import pytest
+
+from harness.bench import (
+    BINARY,
+    IMAGE,
+    Machine,
+    http_get,
+    ingress,
+    network_of,
+    resolve,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
+from harness.places import WIREGUARD, Places, SpreadCluster
+
+SITE_IP = "10.43.0.80"
+AT_HOME = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["home1", "home2"]}
+
+
+def start(places, machines=None):
+    return deploy(SpreadCluster(places.bench, machines or places.machines))
+
+
+def deploy(cluster):
+    """Starts a pod of `web` on each node, and the one pod of `site` on home1, or else on home2."""
+    site = web_pod(prefer="home1")
+    required = {"nodeSelectorTerms": [{"matchExpressions": [AT_HOME]}]}
+    site["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = required
+    ports = [{"port": 80, "targetPort": 8080, "nodePort": 30080}]
+
+    cluster.apply(
+        workload("DaemonSet", "web", web_pod()),
+        workload("Deployment", "site", site),
+        service("site", SITE_IP, type="NodePort", ports=ports),
+        ingress("site"),
+    )
+    cluster.wait_for_pods(len(cluster.machines), "web")
+    cluster.wait_for_pods(1, "site")
+    return cluster
+
+
+def pod_on(machine, app="web"):
+    """The name and pid of an app's pod."""
+    return next((name, pid) for name, pid in machine.web_servers().items() if name.startswith(app))
+
+
+def wait_for_page(pid, page, address, port=80, host=None):
+    with network_of(pid):
+        wait_until(f"{address}:{port} serves {page}", lambda: http_get(address, port, host, timeout=2) == page)
+
+
+def assert_reaches_api(pid):
+    with network_of(pid):
+        wait_until("a pod reaches the API", lambda: socket.create_connection(("10.43.0.1", 443), 1).close() or True)
+
+
+def test_a_public_machine_fronts_a_site_at_home_whose_router_gets_a_new_address(bench):
+    places = Places(bench, Machine)
+    cluster = start(places)
+    site, _ = pod_on(places.home1, "site")
+    _, client = pod_on(places.home2)
+
+    places.assert_all_pairs(cluster, "web")
+    with network_of(client):
+        assert wait_until("the name resolves", lambda: resolve("site.default.svc.cluster.local")) == SITE_IP
+    wait_for_page(client, site, SITE_IP)
+    assert_reaches_api(client)
+    for front in (places.public.address, places.cloud.external):
+        wait_for_page(bench.pid, site, front, host="site")
+        wait_for_page(bench.pid, site, front, 30080)
+
+    places.router(places.home1).renumber()
+
+    places.assert_all_pairs(cluster, "web")
+    wait_for_page(bench.pid, site, places.public.address, host="site")
+    cluster.wait_for_agent(places.home1)
+    assert cluster.kubectl("exec", site, "--", "cat", "/tmp/index.html").stdout.strip() == site
+
+
+@pytest.mark.long
+def test_features_work_across_nat_or_reject_the_layout(bench):
+    places = Places(bench, Machine)
+    cluster = start(places)
+    public, cloud, home1, home2 = places.machines
+    site, _ = pod_on(home1, "site")
+    places.assert_all_pairs(cluster, "web")
+
+    addresses = cluster.get("/api/v1/nodes/cloud")["status"]["addresses"]
+    assert {"type": "ExternalIP", "address": cloud.external} in addresses
+    assert cluster.tunnels(public) == {"cloud": "nat", "home1": "nat", "home2": "nat"}
+    assert cluster.tunnels(home1) == {"cloud": "nat", "public": "lan"}
+
+    # A load balancer lists each address once, and serves at the external one and at the one that both homes have.
+    ports = [{"port": 81, "targetPort": 8080}]
+    cluster.apply(service("front", "10.43.0.81", type="LoadBalancer", selector={"app": "site"}, ports=ports))
+    for pid, address in [(bench.pid, cloud.external), (places.router(home2).pid, home2.address)]:
+        wait_for_page(pid, site, address, 81)
+    points = cluster.get("/api/v1/namespaces/default/services/front")["status"]["loadBalancer"]["ingress"]
+    assert sorted(point["ip"] for point in points) == sorted([public.address, cloud.external, home1.address])
+
+    # The API server dials the pod as it dials a webhook, and the agent opens the streams.
+    assert cluster.kubectl("get", "--raw", "/api/v1/namespaces/default/services/site:80/proxy/").stdout.strip() == site
+    cluster.kubectl("exec", site, "--", "sh", "-c", "echo from-home >/proc/1/fd/1; head -c 3000000 /dev/zero >/tmp/big")
+    wait_until("the log has the line", lambda: "from-home" in cluster.kubectl("logs", site).stdout)
+    public.spawn(BINARY, "port-forward", site, "8099:8080")
+    wait_for_page(public.pid, site, "127.0.0.1", 8099)
+
+    # Full-sized packets pass the relay.
+    fetch = f"wget -qO- http://{SITE_IP}/big | wc -c"
+    assert cluster.kubectl("exec", pod_on(home2)[0], "--", "sh", "-c", fetch).stdout.strip() == "3000000"
+
+    # A relayed packet keeps its source, so a policy tells the pods of home2 from those of the relay.
+    cluster.kubectl("label", "pod", pod_on(home2)[0], "role=client")
+    rule = {"from": [{"podSelector": {"matchLabels": {"role": "client"}}}]}
+    spec = {"podSelector": {"matchLabels": {"app": "site"}}, "ingress": [rule]}
+    policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "site"}, "spec": spec}
+    everything = {**policy, "metadata": {"name": "relay"}, "spec": {"podSelector": {"matchLabels": {"app": "web"}}}}
+    cluster.apply(policy, everything)
+
+    def is_denied(machine):
+        with network_of(pod_on(machine)[1]), contextlib.suppress(TimeoutError):
+            return not http_get(SITE_IP, timeout=2)
+        return True
+
+    wait_until("the pods of the relays are denied", lambda: is_denied(cloud) and is_denied(public))
+    wait_for_page(pod_on(home2)[1], site, SITE_IP)
+    cluster.kubectl("delete", "networkpolicy", "site", "relay")
+
+    wait_until("doctor finds nothing", lambda: public.skiff("doctor"))
+
+    nodes = [f"--node={machine.name}" for machine in (public, cloud, home1)]
+    storage = public.skiff("storage", "enable", "--image", IMAGE, *nodes, check=False)
+    assert storage.returncode != 0
+    assert "do not share a network" in storage.stderr
+
+    virtual_ip = ("--data-dir", "/var/lib/other", "--virtual-ip", "10.0.0.99")
+    rejected = cloud.skiff("server", *cluster.flags(cloud), *virtual_ip, check=False)
+    assert rejected.returncode != 0
+    assert "reached through NAT" in rejected.stderr
+
+
+@pytest.mark.long
+def test_homes_change_their_relay_when_it_dies_with_or_without_a_server(bench):
+    places = Places(bench, Machine)
+    cluster = start(places)
+    public, cloud, home1, home2 = places.machines
+    site, _ = pod_on(home1, "site")
+    places.assert_all_pairs(cluster, "web")
+
+    # The relay is the first by name.
+    cloud.power_off()
+    places.assert_all_pairs(cluster, "web", [public, home1, home2])
+
+    cloud.boot().start()
+    cluster.wait_for_agent(cloud)
+    wait_until("the homes report both relays", lambda: all(len(cluster.tunnels(home)) == 2 for home in (home1, home2)))
+    public.restart()
+    cluster.wait_for_pods(4, "web")
+    places.assert_all_pairs(cluster, "web")
+
+    # With the roles swapped, the only server is the relay that dies.
+    with cloud.dropping("udp sport 51830"):
+        wait_until("the homes report one relay", lambda: all(len(cluster.tunnels(h)) == 1 for h in (home1, home2)))
+        wait_for_page(pod_on(home2)[1], site, SITE_IP)
+    wait_until("all tunnels are back", lambda: [len(cluster.tunnels(m)) for m in places.machines] == [3, 3, 2, 2])
+    public.power_off()
+    wait_for_page(pod_on(home2)[1], site, SITE_IP)
+    wait_for_page(bench.pid, site, cloud.external, host="site")
+
+
+@pytest.mark.long
+def test_a_server_behind_nat_serves_the_homes_and_its_neighbour(bench):
+    places = Places(bench, Machine)
+    neighbour = places.router(places.cloud).attach("neighbour", Machine)
+    places.router(places.cloud).map(neighbour)
+    machines = [places.cloud, places.home1, places.home2]
+    cluster = start(places, machines)
+
+    # The router does not forward from the inside to an external address.
+    neighbour.start("agent", "--server", places.cloud.address, "--token", cluster.token(), *cluster.flags(neighbour))
+    cluster.wait_for_pods(4, "web")
+    places.assert_all_pairs(cluster, "web", [*machines, neighbour])
+    assert cluster.tunnels(neighbour) == {"cloud": "lan", "home1": "nat", "home2": "nat"}
+    for machine in (places.cloud, neighbour, places.home1):
+        assert_reaches_api(pod_on(machine)[1])
+        cluster.wait_for_agent(machine)
+
+    places.public.start("server", "--join", places.cloud.external, "--token", cluster.token("--server"), *WIREGUARD)
+    cluster.wait_for_pods(5, "web")
+    places.assert_all_pairs(cluster, "web", [*machines, neighbour, places.public])
+    wait_until("both servers vote", lambda: places.public.skiff("member", "ls").stdout.count("learner") == 0)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_site_fails_over_between_the_homes(bench):
+    places = Places(bench, Machine)
+    cluster = start(places)
+    wait_for_page(bench.pid, pod_on(places.home1, "site")[0], places.public.address, host="site")
+
+    places.router(places.home1).power_off()
+
+    wait_until("home2 runs the site", lambda: any(name.startswith("site") for name in places.home2.web_servers()))
+    for front in (places.public.address, places.cloud.external):
+        wait_for_page(bench.pid, pod_on(places.home2, "site")[0], front, host="site")
+    assert cluster.ready_nodes() == {"public", "cloud", "home2"}
