@@ -50,6 +50,9 @@ pub struct ProbeResult {
     pub pods: String,
     /// The failure, its likely cause and the fix. `None` if all probes pass.
     pub fault: Option<String>,
+    /// The peer's pod address responded to nothing. Older agents do not say.
+    #[serde(default)]
+    pub is_silent: bool,
 }
 
 /// The probes that got a response.
@@ -77,14 +80,16 @@ pub(crate) fn all(path_probes: &[PathProbe]) -> Vec<ProbeResult> {
 }
 
 pub(crate) fn probe_path(path_probe: &PathProbe) -> ProbeResult {
-    let fault = match path_probe.path {
-            Some(path) => fault(run_probes(path_probe, path), path, path_probe.mtu),
+    let probed = path_probe.path.map(|path| (path, run_probes(path_probe, path)));
+    let is_silent = probed.is_none_or(|(_, responses)| !responses.small && !responses.tcp);
+    let fault = match probed {
+            Some((path, responses)) => fault(responses, path, path_probe.mtu),
             None => Some(
                 "no route: the nodes have the same address, or their first addresses are of different families; check their --node-ip"
                     .into(),
             ),
         };
-    ProbeResult { node: path_probe.node.clone(), pods: path_probe.to.to_string(), fault }
+    ProbeResult { node: path_probe.node.clone(), pods: path_probe.to.to_string(), fault, is_silent }
 }
 
 /// Finds the path MTU by probing (as in RFC 8899), because ICMP errors are often dropped. `None` if even the IP minimum
@@ -165,7 +170,9 @@ fn fault(responses: ProbeResponses, path: PeerPath, mtu: u32) -> Option<String> 
     let node_ip = path.node_ip();
     let is_tunnel = matches!(path, PeerPath::Tunnel { .. });
     Some(match responses {
-        ProbeResponses { machine: false, .. } => format!("no response, even from the machine at {node_ip}: it is down, unreachable or behind a firewall"),
+        // Across NAT, the node's own address is private and never responds.
+        ProbeResponses { machine: false, .. } if matches!(path, PeerPath::Encrypted { .. }) => format!("no response over WireGuard, or from the machine at {node_ip}: it is down, or a firewall drops UDP port {}", crate::encrypted::UDP_PORT),
+        ProbeResponses { machine: false, .. } => format!("no response, even from the machine at {node_ip}: it is down, unreachable, or behind NAT or a firewall"),
         ProbeResponses { small: false, tcp: false, .. } if matches!(path, PeerPath::Encrypted { .. }) => format!("the machine responds, but WireGuard does not: open UDP port {} in both directions, and check that both agents run with --overlay wireguard", crate::encrypted::UDP_PORT),
         ProbeResponses { small: false, tcp: false, .. } if is_tunnel => format!("the machine responds, but the overlay does not: open UDP port {UDP_PORT} in both directions"),
         ProbeResponses { small: false, tcp: false, .. } => "the machine responds, but its pod addresses do not: a firewall or the network drops them (clouds check sources); allow them, or start all nodes with --overlay vxlan".into(),
@@ -283,6 +290,7 @@ mod tests {
             ("machine small large tcp udp", direct, "well"),
             ("", tunnel, "even from the machine at 192.0.2.1"),
             ("machine", tunnel, "UDP port 4789"),
+            ("", PeerPath::Encrypted { node_ip }, "UDP port 51830"),
             ("machine", direct, "--overlay vxlan"),
             ("machine tcp", direct, "allow ICMP"),
             ("machine small tcp udp", tunnel, "1450 bytes are lost"),

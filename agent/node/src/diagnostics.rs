@@ -3,9 +3,12 @@
 
 pub mod probe_pods;
 
+use crate::context::Agent;
 use crate::network::dns::NodeDns;
+use crate::network::placement;
 use axum::{Json, Router, routing::get};
 use serde::{Deserialize, Serialize};
+use skiff_health::placement::Placement;
 use skiff_network::Network;
 use skiff_network::probe::ProbeResult;
 use std::path::Path;
@@ -19,6 +22,9 @@ pub struct NodeDiagnostics {
     pub faults: Vec<String>,
     /// The node's clock at response time, in Unix milliseconds.
     pub now_ms: i64,
+    /// `None` from an older agent.
+    #[serde(default)]
+    pub placement: Option<Placement>,
 }
 
 /// Host readings from the kernel. Pairs are (used, total).
@@ -33,8 +39,9 @@ struct HostReadings {
     disabled_sysctls: Vec<&'static str>,
 }
 
-/// `dir` is the agent's data directory.
-pub(super) fn route(network: &Network, dns: &NodeDns, dir: &Path) -> Router {
+pub(super) fn route(agent: &'static Agent, dns: &NodeDns) -> Router {
+    let network = &agent.network;
+    let dir = agent.link.dir();
     let probe_pods = probe_pods::routes(network.clone());
     let node = Arc::new(tokio::sync::Mutex::new((network.clone(), dns.clone(), dir.to_owned())));
     let handler = async move || {
@@ -53,6 +60,7 @@ pub(super) fn route(network: &Network, dns: &NodeDns, dir: &Path) -> Router {
             passages: passages.unwrap_or_default(),
             faults,
             now_ms: jiff::Timestamp::now().as_millisecond(),
+            placement: Some(placement::of(agent)),
         })
     };
 
@@ -65,6 +73,27 @@ pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
     let readings = HostReadings { blocks: (0, 0), files: (0, 0), ..read(dir, &network.pods()) };
     let readings = HostReadings { controllers: "cpu memory pids".into(), ..readings };
     faults(&readings).into_iter().chain(data_faults(dir)).collect()
+}
+
+/// Reports the pods that run without the AppArmor profile that they started with. Blocks.
+pub(crate) fn unconfined_pods(pods: &skiff_pods::PodDirectory) -> Vec<String> {
+    if !skiff_runtime::apparmor::is_enabled() {
+        return Vec::new();
+    }
+
+    let lost = pods.all().into_iter().filter_map(|(_, pod)| pod.sandbox?.lost_apparmor_profile());
+    let mut counts = std::collections::BTreeMap::<String, usize>::new();
+    for profile in lost {
+        *counts.entry(profile).or_default() += 1;
+    }
+
+    let describe = |(profile, count)| {
+        format!(
+            "the AppArmor profile {profile} was unloaded, which leaves {} unconfined: restart the pods that ask for it",
+            skiff_types::plural::count(count, "pod")
+        )
+    };
+    counts.into_iter().map(describe).collect()
 }
 
 /// Reports a second cluster, a missing volume disk, and missing data that pods wait for. `dir` is the agent's.

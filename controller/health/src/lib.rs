@@ -10,6 +10,7 @@ pub mod backups;
 mod causes;
 mod certificates;
 mod clocks;
+mod cut_off;
 mod disks;
 mod findings;
 mod host_ports;
@@ -17,6 +18,7 @@ mod jobs;
 mod machines;
 pub mod network;
 pub mod observations;
+mod paths;
 mod pods;
 mod policies;
 mod servers;
@@ -43,7 +45,8 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     let absent = machines::evaluate(seen, &mut findings);
     disks::evaluate(seen, &mut findings);
     servers::evaluate(seen, &absent, &mut findings);
-    network::evaluate(seen, &absent, &mut findings);
+    report.cut_off = paths::evaluate(seen, &absent, &mut findings);
+    network::evaluate(seen, &mut findings);
     clocks::evaluate(seen, &mut findings);
     for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
         findings.add(problem.clone());

@@ -1,5 +1,6 @@
 //! Each case changes one thing in a healthy cluster, and expects the whole list.
 
+mod paths;
 mod sites;
 
 use crate::observations::{Contact, Node, Observations, Role, Server};

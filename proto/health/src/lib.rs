@@ -5,6 +5,7 @@
 pub mod disk;
 pub mod forecast;
 pub mod observed;
+pub mod placement;
 mod problem;
 pub mod received;
 mod report;

@@ -3,6 +3,7 @@
 
 use crate::Problem;
 use crate::disk::{DiskHealth, Space};
+use crate::placement::Placement;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_daemon::debug::redact;
@@ -29,6 +30,8 @@ pub struct NodeHealth {
     pub failing_backends: Vec<FailingBackend>,
     /// The nodes whose pod addresses do not respond to this one.
     pub unreachable: Vec<String>,
+    /// `None` from an older agent.
+    pub placement: Option<Placement>,
     pub failing_tasks: Vec<FailingTask>,
     /// Faults of the host or the agent, each with its next step.
     pub faults: Vec<String>,

@@ -4,7 +4,7 @@ use crate::text::names;
 use crate::{Kind, Problem, Severity, Subject, SubjectKind};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const PATH: &str = "/skiff/health";
 
@@ -30,6 +30,9 @@ pub struct Report {
     pub workloads: Vec<Workload>,
     /// The pods behind sites that are Ready or are endpoints, but do not serve.
     pub failing_pods: Vec<Subject>,
+    /// For the leader: the nodes that must get no new pods because theirs are unreachable, each with the reason.
+    #[serde(skip)]
+    pub cut_off: BTreeMap<String, String>,
 }
 
 /// A host name of an Ingress or an HTTPRoute, a published port of a Service, or a host port of a workload.

@@ -8,6 +8,7 @@
 pub mod base64;
 pub mod cidr;
 pub mod compose;
+pub mod cut_off;
 pub mod duration;
 mod error;
 pub mod expand;

@@ -8,6 +8,7 @@ mod volumes;
 
 use crate::context::Agent;
 use crate::diagnostics;
+use crate::network::placement;
 use futures_util::FutureExt as _;
 use latest::publish;
 use listeners::ListenerChecks;
@@ -41,9 +42,9 @@ pub async fn run(agent: &'static Agent, pods: PodDirectory) -> TaskResult {
 
     let Err(error) = tokio::select! {
         stopped = report(agent, &latest) => stopped,
-        stopped = check_listeners(agent, pods, &latest) => stopped,
+        stopped = check_listeners(agent, pods.clone(), &latest) => stopped,
         stopped = paths::monitor(agent, &latest.unreachable) => stopped,
-        stopped = check_slowly(agent, &latest) => stopped,
+        stopped = check_slowly(agent, &pods, &latest) => stopped,
     };
     Err(error)
 }
@@ -71,6 +72,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             uses_cni: agent.options.network.cni_dir.is_some(),
             failing_backends: truncate_entries(&failing_backends),
             unreachable: unreachable.borrow_and_update().clone(),
+            placement: Some(placement::of(agent)),
             failing_tasks: truncate_entries(&failing_tasks),
             faults: truncate_entries(&latest.faults.borrow()),
         };
@@ -101,10 +103,15 @@ async fn check_listeners(agent: &Agent, pods: PodDirectory, latest: &Latest) -> 
     }
 }
 
-async fn check_slowly(agent: &'static Agent, latest: &Latest) -> anyhow::Result<Infallible> {
+async fn check_slowly(agent: &'static Agent, pods: &PodDirectory, latest: &Latest) -> anyhow::Result<Infallible> {
     let mut volumes = VolumeMonitor::default();
     loop {
-        let faults = tokio::task::spawn_blocking(|| diagnostics::standing_faults(&agent.network, agent.link.dir()));
+        let pods = pods.clone();
+        let faults = tokio::task::spawn_blocking(move || {
+            let mut faults = diagnostics::standing_faults(&agent.network, agent.link.dir());
+            faults.extend(diagnostics::unconfined_pods(&pods));
+            faults
+        });
         latest.faults.send_replace(faults.await?);
         latest.volumes.send_replace(volumes.sample(agent).await?);
 

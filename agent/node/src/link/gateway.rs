@@ -30,11 +30,18 @@ pub struct Gateway {
     /// By advertised address: the number of consecutive connections that reached another server, and the time of the
     /// last.
     misses: Mutex<HashMap<SocketAddr, (u32, Instant)>>,
+    /// By advertised address: the address at which the last connection to the server was made.
+    dialed: Mutex<HashMap<SocketAddr, IpAddr>>,
 }
 
 impl Gateway {
     pub fn new(address: String) -> Gateway {
-        Gateway { address, misses: Mutex::default() }
+        Gateway { address, misses: Mutex::default(), dialed: Mutex::default() }
+    }
+
+    /// The gateway's address, if the last connection to this server went through it.
+    pub fn used_for(&self, server: SocketAddr) -> Option<IpAddr> {
+        self.dialed.lock().get(&server).copied().filter(|dialed| *dialed != server.ip())
     }
 
     /// Returns the address of `server` if it may be behind the gateway and its certificate distinguishes it from the
@@ -62,6 +69,7 @@ impl Gateway {
             },
         };
 
+        self.dialed.lock().insert(server, stream.get_ref().0.peer_addr()?.ip());
         if self.misses().remove(&server).is_some_and(|(count, _)| count >= MISSES_LOGGED) {
             tracing::info!("the server at {server} is reachable again");
         }

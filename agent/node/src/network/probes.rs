@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use skiff_client::grpc;
 use skiff_daemon::tasks::TaskResult;
+use skiff_health::placement::{Cause, End};
 use skiff_network::{Network, Overlay};
 use skiff_proto::fleet::NodeNames;
 use skiff_types::keys::{NETWORK_CONDITION, PEER_SAMPLE, PEERS_REACHABLE};
@@ -127,7 +128,8 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
         interval = if current == reachability { PAUSE_MAX.min(2 * interval) } else { PAUSE_MIN };
         if current != reachability {
             tracing::debug!(now = ?current, ?faults, "the reachability of other nodes has changed");
-            report_condition(link, current.condition(faults.first().map_or("", String::as_str)));
+            let fault = nat_fault(agent).or(faults.into_iter().next());
+            report_condition(link, current.condition(&fault.unwrap_or_default()));
         }
         reachability = current;
         round += 1;
@@ -140,6 +142,14 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
             Ok(()) = routed_peers.changed(), if peers.len() < PEER_SAMPLE => {}
         }
     }
+}
+
+/// The probes would take NAT for a firewall.
+fn nat_fault(agent: &Agent) -> Option<String> {
+    let placement = super::placement::of(agent);
+    let own = End { name: "this node", is_server: false, placement: Some(&placement) };
+    let cause = own.cause(&End { name: "its server", is_server: true, placement: None });
+    matches!(cause, Cause::Nat { .. }).then(|| format!("{}: {}", cause.description(), cause.next_step()))
 }
 
 fn report_condition(link: &Link, condition: Condition) {

@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use skiff_client::{Api, ApiError, grpc, kubeconfig};
 use skiff_daemon::debug::{DebugRequest, MachineReport};
 use skiff_json::Value;
+use skiff_types::keys::NETWORK_CONDITION;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -70,8 +71,11 @@ pub fn check_node(node: &Value) -> anyhow::Result<()> {
     if is_ready(node) {
         return Ok(());
     }
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let message = conditions.find(|condition| condition["type"] == "Ready").and_then(|ready| ready["message"].as_str());
+    let conditions = || node["status"]["conditions"].as_array().into_iter().flatten();
+    let network =
+        conditions().find(|condition| condition["type"] == NETWORK_CONDITION && condition["status"] == "True");
+    let cause = network.or_else(|| conditions().find(|condition| condition["type"] == "Ready"));
+    let message = cause.and_then(|condition| condition["message"].as_str());
     bail!("the node is not Ready: {}", message.unwrap_or("it has not reported its status"))
 }
 

@@ -16,6 +16,7 @@ use crate::action::{Action, Context, Plan, time, value};
 use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use skiff_types::cut_off::PODS_UNREACHABLE;
 use skiff_types::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, View};
 use std::sync::Arc;
@@ -182,7 +183,7 @@ fn sync_taints(context: &Context<'_>, node: &Arc<Node>, is_lost: bool, plan: &mu
         (MEMORY_PRESSURE, "NoSchedule", has_condition("MemoryPressure")),
         (DISK_PRESSURE, "NoSchedule", has_condition("DiskPressure")),
         (PID_PRESSURE, "NoSchedule", has_condition("PIDPressure")),
-        (NETWORK_UNAVAILABLE, "NoSchedule", has_condition("NetworkUnavailable")),
+        (NETWORK_UNAVAILABLE, "NoSchedule", has_condition("NetworkUnavailable") || has_condition(PODS_UNREACHABLE)),
         (UNREACHABLE, "NoSchedule", is_unreachable),
         (UNREACHABLE, "NoExecute", is_unreachable),
         (NOT_READY, "NoSchedule", is_not_ready),

@@ -1,8 +1,9 @@
 //! Keeps this server's list of problems. Every server observes and evaluates the cluster by itself, in memory, so the
-//! list needs neither a leader nor a quorum, and writes nothing.
+//! list needs neither a leader nor a quorum, and writes nothing. Only [`cut_off`] acts on it.
 
 mod api;
 mod certificates;
+pub mod cut_off;
 mod observer;
 pub mod own;
 pub mod peers;

@@ -6,9 +6,10 @@
 use crate::credentials::{cert_check, holder};
 use crate::nodes::join_limiter::JoinLimiter;
 use axum::body::Body;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use skiff_apiserver::{GrpcService, PeerCertificate, PeerSource};
 use skiff_fleet::{FleetService, NodeName, Trusted};
+use skiff_health::placement::SOURCE_HEADER;
 use skiff_identity::Trust;
 use skiff_proto::fleet::fleet_server::FleetServer;
 use skiff_store::Store;
@@ -41,6 +42,7 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
         let is_authenticated = certificate.is_some_and(|certificate| attach_identity(&mut request, &certificate.der));
 
         let source_address = request.extensions().get::<PeerSource>();
+        let client_ip = source_address.map(|source| source.address.to_canonical());
         let source_address = source_address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |source| source.network);
         let mut anonymous = anonymous.clone();
         let mut authenticated = authenticated.clone();
@@ -59,7 +61,13 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
                 return unauthenticated("a node certificate is required; join the cluster first");
             }
             match authenticated.call(request).await {
-                Ok(response) => response.map(Body::new),
+                Ok(mut response) => {
+                    // A node learns from it whether it is behind NAT.
+                    if let Some(address) = client_ip.and_then(|ip| HeaderValue::try_from(ip.to_string()).ok()) {
+                        response.headers_mut().insert(SOURCE_HEADER, address);
+                    }
+                    response.map(Body::new)
+                }
                 Err(never) => match never {},
             }
         })

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
+use skiff_types::cut_off::PODS_UNREACHABLE;
 use skiff_types::suspicion::SUSPECTED;
 
 /// Pod conditions that only the node reports, and only while they are true.
@@ -25,12 +26,12 @@ pub fn node_status(reported: &Value, stored: &Value) -> Value {
     }
     keep_transition_times(&stored["conditions"], &mut merged["conditions"]);
 
-    // Only the leader ends a node's suspicion.
-    let suspicion =
-        stored["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == SUSPECTED);
+    // Only the leader ends its own conditions.
+    let is_leaders = |condition: &Value| condition["type"] == SUSPECTED || condition["type"] == PODS_UNREACHABLE;
+    let leaders = stored["conditions"].as_array().into_iter().flatten().filter(|condition| is_leaders(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
-        conditions.retain(|condition| condition["type"] != SUSPECTED);
-        conditions.splice(..0, suspicion.cloned());
+        conditions.retain(|condition| !is_leaders(condition));
+        conditions.splice(..0, leaders.cloned());
     }
     merged
 }

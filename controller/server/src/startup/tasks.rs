@@ -65,6 +65,7 @@ pub(super) fn spawn_when_ready(tasks: &Tasks<Arc<ServerState>>) {
 /// The tasks of each term in which this server is the leader, besides the controllers.
 fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("failure-detector", liveness::detect_failures);
+    tasks.spawn("cut-off-nodes", health::cut_off::run);
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
     tasks.spawn("rollouts", |leader| rollouts::run(leader.leading));

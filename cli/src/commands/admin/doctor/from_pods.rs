@@ -1,5 +1,6 @@
 //! Tests cluster DNS, the `kubernetes` Service and pod-to-pod traffic from a temporary pod on every node.
 
+use super::nat::Placements;
 use super::report::{CONCURRENCY, DoctorReport, call_node};
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
@@ -18,7 +19,7 @@ const POD_ADVICE: &str = "check the forward chains of both hosts (nft list rules
 type Pod<'a> = (&'a str, Vec<IpAddr>);
 
 /// Returns a summary if every check that ran has passed.
-pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option<String> {
+pub async fn run(api: &Api, nodes: &[&str], placements: &Placements, report: &mut DoctorReport) -> Option<String> {
     let (name, service) = match targets(api, nodes.first()?).await {
         Ok(targets) => targets,
         Err(error) => {
@@ -59,7 +60,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
             Ok(outcomes) => {
                 tested_nodes += 1;
                 tested_paths += peers.len();
-                report.faults.extend(describe(node, peers, outcomes));
+                report.faults.extend(describe(node, peers, outcomes, placements));
             }
             Err(reason) => report.untested.push(format!("traffic from pods on {node}: {reason}")),
         }
@@ -104,12 +105,19 @@ fn ring_peers<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
     targets.filter(|(_, ip)| has_family(ip)).take(TARGETS_MAX).collect()
 }
 
-fn describe(node: &str, peers: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {
+fn describe(
+    node: &str,
+    peers: &[(&str, IpAddr)],
+    outcomes: Vec<Option<String>>,
+    placements: &Placements,
+) -> Vec<String> {
+    let service_advice = placements.explain_servers(node).unwrap_or_else(|| SERVICE_ADVICE.into());
+    let pod_advice = |peer: &str| placements.explain(node, peer).unwrap_or_else(|| POD_ADVICE.into());
     let cluster_checks =
-        [("cluster DNS".to_owned(), DNS_ADVICE), ("the Service kubernetes".to_owned(), SERVICE_ADVICE)];
+        [("cluster DNS".to_owned(), DNS_ADVICE.to_owned()), ("the Service kubernetes".to_owned(), service_advice)];
     let checks =
-        cluster_checks.into_iter().chain(peers.iter().map(|(peer, _)| (format!("a pod on {peer}"), POD_ADVICE)));
-    let line = |((target, advice), reason): ((String, &str), Option<String>)| {
+        cluster_checks.into_iter().chain(peers.iter().map(|(peer, _)| (format!("a pod on {peer}"), pod_advice(peer))));
+    let line = |((target, advice), reason): ((String, String), Option<String>)| {
         Some(format!("{node}: a pod cannot reach {target} ({}): {advice}", reason?))
     };
     checks.zip(outcomes).filter_map(line).collect()

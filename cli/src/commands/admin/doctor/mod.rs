@@ -3,6 +3,7 @@
 
 mod bundle;
 mod from_pods;
+mod nat;
 pub(crate) mod preflight;
 pub(crate) mod report;
 mod virtual_ip;
@@ -13,6 +14,7 @@ use crate::commands::shared::health::{self, FailOnArgs, Part};
 use crate::commands::shared::storage;
 use crate::commands::shared::{ClusterArgs, debug, print_text};
 use futures_util::StreamExt as _;
+use nat::Placements;
 use report::{CONCURRENCY, DoctorReport, call_node};
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
@@ -116,13 +118,15 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
     let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
 
+    let placements = placements(api, nodes, &checkups).await;
+
     let mut paths = 0;
     let mut reachable = Vec::new();
     for (node, checkup) in nodes.iter().zip(checkups) {
         match checkup {
-            Ok((node_paths, faults)) => {
-                paths += node_paths;
-                report.faults.extend(faults);
+            Ok((checkup, received_ms)) => {
+                paths += checkup.passages.len();
+                report.faults.extend(fault_lines(node, &checkup, received_ms, &placements));
                 reachable.push(node.as_str());
             }
             Err(error) => report.faults.push(format!(
@@ -134,7 +138,7 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     if nodes.is_empty() {
         report.untested.push("the network: the cluster has no nodes".into());
     }
-    if let Some(summary) = from_pods::run(api, &reachable, report).await {
+    if let Some(summary) = from_pods::run(api, &reachable, &placements, report).await {
         report.passed.push(summary);
     }
 
@@ -200,13 +204,25 @@ pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {
     report.untested.extend(errors.map(|error| format!("background tasks of the {error}")));
 }
 
-/// Returns the number of paths that a node tested, and its faults.
-async fn checkup(api: &Api, node: &str) -> anyhow::Result<(usize, Vec<String>)> {
-    let checkup: NodeDiagnostics = call_node(api, "GET", node, "checkup", &Value::Null).await?;
-    Ok((checkup.passages.len(), fault_lines(node, &checkup, jiff::Timestamp::now().as_millisecond())))
+/// A node's results, and when they arrived in Unix milliseconds.
+type Checkup = anyhow::Result<(NodeDiagnostics, i64)>;
+
+async fn placements(api: &Api, nodes: &[String], checkups: &[Checkup]) -> Placements {
+    // Only administrators may list the servers. Without them, a server behind NAT is not recognized.
+    let servers = debug::within(API_TIMEOUT, api.members()).await.unwrap_or_default();
+    let of_node = |(node, checkup): (&String, &Checkup)| {
+        let placement = checkup.as_ref().ok().and_then(|(checkup, _)| checkup.placement.clone());
+        (node.clone(), (placement, servers.iter().any(|server| server.name == *node)))
+    };
+    Placements(nodes.iter().zip(checkups).map(of_node).collect())
 }
 
-fn fault_lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
+async fn checkup(api: &Api, node: &str) -> Checkup {
+    let checkup: NodeDiagnostics = call_node(api, "GET", node, "checkup", &Value::Null).await?;
+    Ok((checkup, jiff::Timestamp::now().as_millisecond()))
+}
+
+fn fault_lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64, placements: &Placements) -> Vec<String> {
     let skew_ms = checkup.now_ms.saturating_sub(now_ms).saturating_abs();
     let clock_fault = format!(
         "its clock and this machine's are {} s apart, so tokens and certificates may be rejected: run NTP on both",
@@ -215,10 +231,11 @@ fn fault_lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String
 
     let faults = checkup.faults.iter().chain((skew_ms > CLOCK_SKEW_MAX_MS).then_some(&clock_fault));
     let node_faults = faults.map(|fault| format!("{node}: {fault}"));
-    let paths = checkup
-        .passages
-        .iter()
-        .filter_map(|path| Some(format!("{node} -> {} ({}): {}", path.node, path.pods, path.fault.as_ref()?)));
+    let paths = checkup.passages.iter().filter_map(|path| {
+        let fault = path.fault.clone()?;
+        let explanation = placements.explain(node, &path.node).filter(|_| path.is_silent);
+        Some(format!("{node} -> {} ({}): {}", path.node, path.pods, explanation.unwrap_or(fault)))
+    });
     node_faults.chain(paths).collect()
 }
 
@@ -228,8 +245,10 @@ mod tests {
 
     #[test]
     fn clocks_are_compared() {
-        let output =
-            |now_ms| fault_lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000).concat();
+        let output = |now_ms| {
+            fault_lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000, &Placements::default())
+                .concat()
+        };
 
         assert_eq!(output(98_000), "");
         assert!(

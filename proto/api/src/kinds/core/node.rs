@@ -86,6 +86,13 @@ impl Rules for Node {
         if let Some(suspicion) = skiff_types::suspicion::label(object).filter(|_| status == "Ready") {
             status = format!("{status},{suspicion}");
         }
+        let is_cut_off = |condition: &Value| {
+            meta::str_at(condition, &["type"]) == skiff_types::cut_off::PODS_UNREACHABLE
+                && meta::str_at(condition, &["status"]) == "True"
+        };
+        if meta::list_at(object, &["status", "conditions"]).iter().any(is_cut_off) {
+            status.push_str(",PodsUnreachable");
+        }
         if meta::bool_at(object, &["spec", "unschedulable"]) {
             status.push_str(",SchedulingDisabled");
         }
