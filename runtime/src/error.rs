@@ -28,6 +28,14 @@ pub enum Error {
         /// `seccomp profile`, `CDI hook`, ...
         feature: &'static str,
     },
+    /// The kernel lacks a container's AppArmor profile.
+    #[error("apparmor profile not found {profile}: {cause}")]
+    AppArmor {
+        /// Its name.
+        profile: String,
+        /// Why, and the next step.
+        cause: String,
+    },
     /// A container's `poststart` hook failed, with this message.
     #[error("{0}")]
     Hook(String),

@@ -27,6 +27,8 @@
 //! - Container and build mounts exist only in their own mount namespaces, so the kernel removes them however their
 //!   processes exit. The agent also mounts volumes under the kubelet directory, for drivers and backup tools.
 //! - Pod cgroups are outside the agent's service, so that stopping the service leaves the pods running.
+//! - A container never starts without the AppArmor profile that it names. One that names none gets a profile that
+//!   allows everything, because the host's profiles would otherwise attach to its programs by their paths.
 //! - A device's hooks never run in the pod's helper, whose one thread serves all of the pod's containers.
 //! - A removed pod's files are deleted in the background, because freeing them can wait for the disk. The backlog is
 //!   bounded: when it is full, the caller deletes its own tree.
@@ -39,6 +41,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod apparmor;
 pub mod cgroup;
 mod client;
 mod copy_tree;

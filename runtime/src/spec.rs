@@ -279,7 +279,7 @@ pub struct Security {
     pub seccomp_unconfined: bool,
     /// Replaces the runtime's default seccomp filter.
     pub seccomp_profile: Option<SeccompProfile>,
-    /// An AppArmor profile that the kernel has loaded.
+    /// An AppArmor profile that the kernel has loaded, or one of the names in [`crate::apparmor`].
     pub apparmor_profile: Option<String>,
     /// Leave `/proc` and `/sys` unmasked.
     pub unmasked_proc: bool,

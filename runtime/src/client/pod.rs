@@ -3,8 +3,9 @@
 use super::connection::Connection;
 use super::host_hooks;
 use super::launcher::HelperProcess;
-use super::shared::{Inner, SPEC_FILE, kill_pod};
+use super::shared::{Inner, SPEC_FILE, kill_pod, read_json};
 use super::streams::{self, AttachSession, ExecIo, ExecSession};
+use crate::apparmor;
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
@@ -174,8 +175,16 @@ impl Pod {
         Ok(AttachSession { io: ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None } })
     }
 
-    async fn start(&self, spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
+    async fn start(&self, mut spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
         check_name("container id", &spec.id)?;
+        if spec.security.apparmor_profile.is_some() || apparmor::is_enabled() {
+            let security = spec.security.clone();
+            let pod = self.spec().clone();
+            let has_new_helper = self.supports_apparmor();
+            spec.security.apparmor_profile =
+                blocking(move || apparmor::prepare(&security, &pod, has_new_helper)).await?;
+        }
+
         if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
             return Err(Error::OldHelper { feature: "seccomp profile" });
         }
@@ -293,6 +302,15 @@ impl Pod {
 
     /// Runs a program in a container, with an input stream if `stdin` is set. Dropping the session kills it.
     pub async fn exec(&self, spec: ExecSpec, stdin: bool) -> Result<ExecSession> {
+        if let Some(profile) = apparmor::is_enabled().then(|| self.apparmor_profile(&spec.container)).flatten() {
+            let is_required = profile != apparmor::PERMISSIVE;
+            match blocking(move || apparmor::ensure_loaded(&profile)).await {
+                Err(error) if is_required => return Err(error),
+                Err(error) => tracing::debug!("the program runs without a profile: {error}"),
+                Ok(()) => {}
+            }
+        }
+
         let context = || "create pipes".to_owned();
         if spec.tty {
             let mut connection = self.send_request(&Request::Exec(spec), &[]).await?;
@@ -420,6 +438,23 @@ impl Pod {
     pub fn set_cpu_shares(&self, cpu_shares: u64) -> Result<()> {
         let runtime = &self.shared.runtime;
         runtime.classes.set_cpu_shares(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
+    }
+
+    fn apparmor_profile(&self, id: &str) -> Option<String> {
+        self.container(id)?;
+        read_json::<ContainerSpec>(&self.container_dir(id).join(SPEC_FILE))?.security.apparmor_profile
+    }
+
+    /// The confining AppArmor profile that a running container has lost, because another program unloaded it.
+    pub fn lost_apparmor_profile(&self) -> Option<String> {
+        let containers = self.state().containers;
+        let running = containers.iter().filter(|container| container.phase == Phase::Running);
+        let unconfined = running.filter(|container| {
+            self.container_cgroup(&container.id).pids().first().is_some_and(|pid| apparmor::is_unconfined(*pid))
+        });
+        unconfined
+            .filter_map(|container| self.apparmor_profile(&container.id))
+            .find(|name| name != apparmor::PERMISSIVE)
     }
 
     /// False if the helper is too old to apply AppArmor profiles.

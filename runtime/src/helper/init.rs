@@ -313,8 +313,11 @@ fn mount_console(spec: &ContainerSpec) -> io::Result<()> {
 /// container may replace it.
 fn set_apparmor_profile(security: &Security) -> Result<(), String> {
     let Some(name) = &security.apparmor_profile else { return Ok(()) };
-    fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {name}"))
-        .map_err(|error| format!("apply the AppArmor profile {name:?}: {error}"))
+    match fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {name}")) {
+        // It confines nothing, so a program can also run after it was unloaded.
+        Err(_) if name == crate::apparmor::PERMISSIVE => Ok(()),
+        result => result.map_err(|error| format!("apply the AppArmor profile {name:?}: {error}")),
+    }
 }
 
 fn set_rlimit(limit: &Rlimit) -> Result<(), String> {

@@ -1,23 +1,15 @@
-//! Selects a container's AppArmor profile. Profiles, including `docs/apparmor/skiff-default`, must be loaded with the
-//! host's `apparmor_parser`.
+//! Selects a container's AppArmor profile. The runtime loads Skiff's own, and the administrator all others.
 //!
 //! Source: Kubernetes documentation, "Restrict a Container's Access to Resources with AppArmor".
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
-
-/// The `RuntimeDefault` profile. If loaded, it also applies to containers that specify none.
-const DEFAULT: &str = "skiff-default";
+use skiff_runtime::apparmor::{DEFAULT, PERMISSIVE, UNCONFINED};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProfileRequest<'a> {
     Unspecified,
     Unconfined,
     Profile(&'a str),
-}
-
-/// The kernel's profile list, one `NAME (MODE)` per line. `None` without AppArmor.
-pub fn loaded() -> Option<String> {
-    std::fs::read_to_string("/sys/kernel/security/apparmor/profiles").ok()
 }
 
 /// The requested profile: the container's field, then the legacy annotation, then the pod's field.
@@ -50,55 +42,69 @@ pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileR
         .unwrap_or(ProfileRequest::Unspecified)
 }
 
-/// Resolves a request against the [`loaded`] profiles.
-pub fn profile(
-    requested_profile: ProfileRequest<'_>,
+/// The profile to request from the runtime, which has a permissive one for `None`. With `is_default_for_all`, the
+/// host's administrator has chosen [`DEFAULT`] for containers that name no profile.
+pub fn profile<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
     privileged: bool,
-    loaded: Option<&str>,
-) -> Result<Option<String>, String> {
-    let is_loaded = |name: &str| {
-        loaded
-            .unwrap_or_default()
-            .lines()
-            .any(|line| line.rsplit_once(" (").is_some_and(|(profile, _)| profile == name))
-    };
-    match requested_profile {
-        ProfileRequest::Unconfined => Ok(None),
-        ProfileRequest::Unspecified | ProfileRequest::Profile(DEFAULT) if privileged => Ok(None),
-        ProfileRequest::Unspecified => Ok(is_loaded(DEFAULT).then(|| DEFAULT.into())),
-        ProfileRequest::Profile(name) if is_loaded(name) => Ok(Some(name.into())),
-        ProfileRequest::Profile(_) if loaded.is_none() => {
-            Err("AppArmor is not enabled on the host; use type Unconfined".into())
+    is_default_for_all: bool,
+) -> Result<Option<&'a str>, String> {
+    Ok(match requested_profile(pod, container) {
+        // Pod Security accepts every `Localhost` profile from tenants.
+        ProfileRequest::Profile(name @ (UNCONFINED | PERMISSIVE)) => {
+            return Err(format!("the AppArmor profile {name} confines nothing: name another, or use type Unconfined"));
         }
-        ProfileRequest::Profile(DEFAULT) => {
-            Err(format!("apparmor profile not found {DEFAULT}: load Skiff's docs/apparmor/{DEFAULT} on the node"))
-        }
-        ProfileRequest::Profile(name) => {
-            Err(format!("apparmor profile not found {name}: load it on the node (apparmor_parser)"))
-        }
-    }
+        ProfileRequest::Unconfined => Some(UNCONFINED),
+        ProfileRequest::Profile(DEFAULT) if privileged => None,
+        ProfileRequest::Profile(name) => Some(name),
+        ProfileRequest::Unspecified if is_default_for_all && !privileged => Some(DEFAULT),
+        ProfileRequest::Unspecified => shares_processes_with_own_profile(pod).then_some(UNCONFINED),
+    })
+}
+
+/// A `Localhost` profile usually accepts signals only from itself and from unconfined processes.
+fn shares_processes_with_own_profile(pod: &Pod) -> bool {
+    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.share_process_namespace == Some(true)) else { return false };
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    containers.any(|other| matches!(requested_profile(pod, other), ProfileRequest::Profile(name) if name != DEFAULT))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_json::json;
 
     #[test]
-    fn requested_profile_is_applied_or_rejected() {
-        let check = |requested_profile, privileged, loaded, expected: &str| {
-            let actual = profile(requested_profile, privileged, loaded).unwrap_or(Some("refused".into()));
-            assert_eq!(actual.unwrap_or_default(), expected, "{requested_profile:?} of {loaded:?}");
-        };
+    fn a_requested_profile_is_never_weakened() {
+        let unconfined = json!({"type": "Unconfined"});
+        let default = json!({"type": "RuntimeDefault"});
+        let own = json!({"type": "Localhost", "localhostProfile": "own"});
+        let disguised = [UNCONFINED, PERMISSIVE].map(|name| json!({"type": "Localhost", "localhostProfile": name}));
+        let none = json!(null);
 
-        let own = Some("own (enforce)\n");
-        let both = Some("own (enforce)\nskiff-default (enforce)\n");
-        check(ProfileRequest::Unspecified, false, own, "");
-        check(ProfileRequest::Unspecified, false, both, DEFAULT);
-        check(ProfileRequest::Unspecified, true, both, "");
-        check(ProfileRequest::Unconfined, false, both, "");
-        check(ProfileRequest::Profile(DEFAULT), false, own, "refused");
-        check(ProfileRequest::Profile("own"), true, own, "own");
-        check(ProfileRequest::Profile("ow"), false, own, "refused");
-        check(ProfileRequest::Profile("own"), false, None, "refused");
+        for (requested, sibling, words, expected) in [
+            (&none, &none, "", None),
+            (&none, &none, "for-all", Some(DEFAULT)),
+            (&none, &none, "for-all privileged", None),
+            (&unconfined, &none, "for-all", Some(UNCONFINED)),
+            (&default, &own, "shared", Some(DEFAULT)),
+            (&default, &none, "privileged", None),
+            (&own, &none, "privileged", Some("own")),
+            (&disguised[0], &none, "", Some("rejected")),
+            (&disguised[1], &none, "", Some("rejected")),
+            (&none, &own, "", None),
+            (&none, &default, "shared", None),
+            (&none, &own, "shared", Some(UNCONFINED)),
+        ] {
+            let containers = [requested, sibling]
+                .map(|profile| json!({"name": "c", "securityContext": {"appArmorProfile": profile}}));
+            let spec = json!({"shareProcessNamespace": words.contains("shared"), "containers": containers.to_vec()});
+            let pod: Pod = skiff_json::from_value(json!({"spec": spec})).unwrap();
+
+            let container = &pod.spec.as_ref().unwrap().containers[0];
+            let actual = profile(&pod, container, words.contains("privileged"), words.contains("for-all"));
+            assert_eq!(actual.unwrap_or(Some("rejected")), expected, "{requested} beside {sibling}, {words}");
+        }
     }
 }

@@ -3,17 +3,18 @@
 use crate::context::Context;
 use crate::huge_pages;
 use crate::life::restart::is_sidecar;
-use crate::spec::apparmor::{self, ProfileRequest};
+use crate::spec::apparmor;
 use crate::spec::resources::amount;
 use crate::spec::translate::identity;
 use crate::volumes::mount_options;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_devices::DeviceOwner;
 use skiff_devices::cdi::{self, Edits};
+use skiff_runtime::apparmor::{DEFAULT, UNCONFINED, ensure_loaded, is_enabled, is_installed};
 use skiff_runtime::{ContainerSpec, Device, Hook, Mount, Pod as RuntimePod};
 
 /// Adds log limits, memory throttling, huge page limits and the AppArmor profile.
-pub fn confine(
+pub async fn confine(
     ctx: &Context,
     pod: &Pod,
     sandbox: &RuntimePod,
@@ -30,11 +31,15 @@ pub fn confine(
     spec.resources.memory_high_bytes = bounds.memory_high_bytes(&resources, ctx.config.capacity);
     spec.resources.huge_pages = huge_pages::limits(pod, Some(container), ctx.deps.runtime.huge_pages());
 
-    let request = apparmor::requested_profile(pod, container);
     // A pod created before AppArmor support gets no default profile.
-    if request != ProfileRequest::Unspecified || sandbox.supports_apparmor() {
-        spec.security.apparmor_profile =
-            apparmor::profile(request, spec.security.privileged, apparmor::loaded().as_deref())?;
+    let is_default_for_all = sandbox.supports_apparmor() && is_enabled() && is_installed(DEFAULT);
+    let profile = apparmor::profile(pod, container, spec.security.privileged, is_default_for_all)?;
+    spec.security.apparmor_profile = profile.map(Into::into);
+
+    // The container waits for a missing profile, where a failed start would count as a run.
+    if let Some(name) = profile.filter(|name| *name != UNCONFINED).map(str::to_owned) {
+        let loaded = tokio::task::spawn_blocking(move || ensure_loaded(&name)).await;
+        loaded.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

@@ -304,6 +304,7 @@ impl ContainerStarter {
         spec.security.seccomp_profile =
             seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
         node_settings::confine(&self.ctx, &self.pod, &self.sandbox, container, spec)
+            .await
             .map_err(StartError::Unsupported)?;
         let devices =
             self.cancel.run_until_cancelled(node_settings::devices(&self.ctx, &self.pod, container, spec)).await;

@@ -100,7 +100,7 @@ impl IsolationArgs {
                 ("no-new-privileges", value @ ("true" | "false")) => security.no_new_privileges = value == "true",
                 ("seccomp", "unconfined") => security.seccomp_unconfined = true,
                 ("systempaths", "unconfined") => security.unmasked_proc = true,
-                ("seccomp", "builtin") | ("apparmor", "unconfined") | ("label", "disable") => {}
+                ("seccomp", "builtin") | ("label", "disable") => {}
                 ("apparmor", profile) => security.apparmor_profile = Some(profile.to_owned()),
                 _ => bail!("--security-opt {text} is not supported; `skiff run --help` lists the options"),
             }

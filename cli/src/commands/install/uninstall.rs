@@ -91,6 +91,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     }
     let ranges: Vec<_> = data.iter().flat_map(Data::ranges).collect();
     skiff_network::remove_node(&ranges, &container::network_ranges()).context("removing the pod network")?;
+    skiff_runtime::apparmor::unload_unused().context("unloading the AppArmor profiles")?;
 
     step.set_message("removing files");
     data.iter().try_for_each(|data| data.remove(args.purge))?;
