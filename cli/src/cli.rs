@@ -1,7 +1,7 @@
 //! Top-level command-line definition and subcommand dispatch.
 
 use crate::commands::{
-    admin, backup, build, builder, compose, container, dashboard, demo, install, kube, recover, run, service, shared,
+    admin, backup, build, builder, compose, container, dashboard, demo, hosts, install, kube, recover, run, service, shared,
     start_empty, status, store, up,
 };
 use crate::data_dir;
@@ -33,6 +33,7 @@ enum Command {
     Dashboard(dashboard::DashboardArgs),
     Server(Box<run::ServerArgs>),
     Agent(Box<run::AgentArgs>),
+    Cluster(Box<hosts::Options>),
     Install(Box<install::InstallArgs>),
     Uninstall(install::UninstallArgs),
     Backup(backup::BackupArgs),
@@ -137,6 +138,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             data_dir::open_agent(&options.data_dir)?;
             block_on(2, data.record_during(skiff_node::run(options)))?;
         }
+        Command::Cluster(args) => return block_on(1, hosts::run(*args)),
         Command::Install(args) => return block_on(1, install::install(*args, &matches)),
         Command::Uninstall(args) => return block_on(1, install::uninstall(args)),
         Command::Backup(args) => return block_on(2, backup::run(args)),

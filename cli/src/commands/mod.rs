@@ -14,6 +14,7 @@ pub mod container;
 pub mod dashboard;
 pub mod demo;
 pub mod families;
+pub mod hosts;
 pub mod install;
 pub mod kube;
 pub mod recover;

@@ -1,10 +1,9 @@
 //! `skiff up` and `down`: start and stop a local development cluster.
 
-mod user_kubeconfig;
-
 use super::cluster::{ClusterSpec, LocalCluster, claim, instance, overlay_in, registry, store_overlay};
 use super::default_dir;
 use super::families::IpFamilies;
+use super::shared::user_kubeconfig;
 use anyhow::Context as _;
 use skiff_client::LOCAL_CONTEXT;
 use skiff_client::registries::PullArgs;
@@ -62,7 +61,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let started_at = std::time::Instant::now();
     plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
     let merge_into = args.merge_kubeconfig.then(user_kubeconfig::of_invoking_user).transpose()?;
-    merge_into.iter().try_for_each(user_kubeconfig::check)?;
+    merge_into.iter().try_for_each(|file| user_kubeconfig::load(file).map(drop))?;
 
     let mut folder = claim(&args.dir)?;
     // Serialize `up` commands: a second one waits, then rereads the folder.

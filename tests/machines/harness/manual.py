@@ -9,6 +9,7 @@ import textwrap
 from harness.bench import BINARY, KUBECTL, ROOT, SUBNET, run
 from harness.docker_hub import USE_AS_MIRROR
 from harness.systemd_machine import SystemdMachine
+from harness.workstation import SshMachine
 
 PAGES = {str(path.relative_to(ROOT / "docs"))[:-3]: path for path in sorted((ROOT / "docs").rglob("*.md"))}
 PAGES["README"] = ROOT / "README.md"
@@ -63,6 +64,20 @@ class Reader:
         run("cp", "--parents", "/etc/ssl/certs/ca-certificates.crt", machine.root)
         machine.sh(USE_AS_MIRROR)
         return machine
+
+    def workstation(self, *hosts):
+        """A new machine that reaches new, bare machines with these names over SSH."""
+        workstation = self.machine("workstation")
+        workstation.sh("mkdir -m 700 /root/.ssh")
+        for name in hosts:
+            host = self.bench.boot(name, SshMachine)
+            run("cp", "--parents", "/etc/ssl/certs/ca-certificates.crt", host.root)
+            host.sh(USE_AS_MIRROR)
+            workstation.sh(
+                f"echo {host.address} {name} >>/etc/hosts; echo {name} {host.host_key} >>/root/.ssh/known_hosts"
+            )
+        workstation.run("cp", self.bench.dir / "ssh_key", "/root/.ssh/id_ed25519")
+        return workstation
 
     def server(self, name="s1", join=None):
         machine = self.machine(name)

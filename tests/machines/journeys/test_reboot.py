@@ -1,11 +1,11 @@
-"""One command reboots every machine, one at a time, fails no request, and leaves the cluster as it was."""
+"""One command installs three machines. Another reboots them in turn, fails no request, and leaves all as it was."""
 
 import pytest
 
 from failover.test_unnoticed import check_writes, ledger, slow_site, visitors_of_site
-from failover.test_virtual_ip import FLAGS, settled
+from failover.test_virtual_ip import FLAGS, VIP, settled
 from harness.bench import web_pod, workload
-from harness.installed_cluster import InstalledCluster
+from harness.workstation import CreatedCluster, boot_hosts
 
 
 def nodes_of(cluster, app, count):
@@ -15,7 +15,12 @@ def nodes_of(cluster, app, count):
 @pytest.mark.alone
 @pytest.mark.timeout(600)
 def test_every_machine_reboots_once_and_no_request_fails(bench):
-    cluster = InstalledCluster(bench, server_flags=FLAGS)
+    workstation, machines = boot_hosts(bench, "s1", "s2", "s3")
+    assert "has 3 servers and 3 nodes" in workstation.skiff("cluster", "create", *FLAGS, "s1", "s2", "s3").stdout
+    assert workstation.context() == ("skiff", f"https://{VIP}:6443")
+    assert workstation.kubectl("get", "nodes").stdout.count(" Ready") == 3
+
+    cluster = CreatedCluster(workstation, machines)
     cluster.apply(workload("Deployment", "spread", web_pod(), replicas=3), *slow_site())
     cluster.wait_for_pods(4)
     settled(cluster)

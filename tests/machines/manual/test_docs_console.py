@@ -120,16 +120,14 @@ def wait_for_shop_data(server):
 
 @procedure("README")
 def readme(reader):
-    s1 = reader.machine("s1")
-    a1 = reader.machine("a1")
     reader.run(reader.machine("laptop"), "skiff up ")
+    reader.run(reader.workstation("host1", "host2", "host3"), "skiff cluster create")
 
-    install, create_token, join, *others = reader.take_commands("skiff install")
-    reader.type(s1, install)
-    reader.values["K..."] = re.search(r"--token (\S+)", reader.type(s1, create_token))[1]
-    reader.type(a1, join)
-    save_release(s1, "skiff-linux-amd64")
-    reader.type(s1, "\n".join(others), keys=YES)
+
+@procedure("tasks/cluster")
+def cluster_over_ssh(reader):
+    reader.values["192.0.2.200"] = f"{SUBNET}.200"
+    reader.run_remaining(reader.workstation("host1", "host2", "host3", "host4"))
 
 
 @procedure("tutorials/first-cluster")

@@ -29,20 +29,20 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// The node to empty
-    node: String,
+    pub node: String,
     /// Also move its local-path volumes to other nodes, one after another
     #[arg(long)]
-    move_volumes: bool,
+    pub move_volumes: bool,
     /// Only print what would move, with sizes and the expected downtime
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Also evict pods that have emptyDir or ephemeral volumes, whose data is lost
     #[arg(long)]
-    delete_emptydir_data: bool,
+    pub delete_emptydir_data: bool,
     #[command(flatten)]
-    progress: ProgressArgs,
+    pub progress: ProgressArgs,
     #[command(flatten)]
-    cluster: KubeconfigArgs,
+    pub cluster: KubeconfigArgs,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {

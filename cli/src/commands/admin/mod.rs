@@ -5,7 +5,7 @@
 mod alerts;
 pub mod ca;
 pub mod doctor;
-mod drain;
+pub mod drain;
 pub mod drill;
 pub mod gateway;
 pub mod image;

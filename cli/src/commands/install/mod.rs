@@ -13,5 +13,7 @@ mod plan;
 mod setup;
 mod uninstall;
 
+pub use config_edit::merge as merge_config;
+pub use plan::given_keys;
 pub use setup::{InstallArgs, install};
 pub use uninstall::{UninstallArgs, uninstall};

@@ -15,6 +15,7 @@ mod signals;
 pub mod storage;
 mod target;
 pub mod terminal;
+pub mod user_kubeconfig;
 pub mod volumes;
 pub mod whatif;
 

@@ -1,4 +1,4 @@
-//! Reads and verifies the files of `skiff upgrade --binary`.
+//! Reads and verifies the files of `--binary`, for `skiff upgrade` and `skiff cluster`.
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;

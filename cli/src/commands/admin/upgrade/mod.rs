@@ -3,7 +3,7 @@
 //! The command stores nothing. Each machine reports the checksum of the binary that it runs, so a second run continues
 //! where the first one stopped. [`skiff_daemon::upgrade`] describes how a machine protects itself from a bad binary.
 
-mod binary;
+pub mod binary;
 mod lock;
 mod machine;
 pub mod object_rules;

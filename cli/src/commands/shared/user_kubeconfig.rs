@@ -1,4 +1,4 @@
-//! Adds a local cluster's context to a user's `~/.kube/config`, and removes it again.
+//! Adds a cluster's context to a user's `~/.kube/config`, and removes it again.
 
 use anyhow::{Context as _, ensure};
 use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// Each list of a kubeconfig, and the field with an entry's content.
-const LISTS: [(&str, &str); 3] = [("clusters", "cluster"), ("users", "user"), ("contexts", "context")];
+pub const LISTS: [(&str, &str); 3] = [("clusters", "cluster"), ("users", "user"), ("contexts", "context")];
 
 /// The kubeconfig of the user who ran this command, also through sudo.
 pub fn of_invoking_user() -> anyhow::Result<MergedKubeconfig> {
@@ -19,15 +19,15 @@ pub fn of_invoking_user() -> anyhow::Result<MergedKubeconfig> {
     let user = User::from_uid(uid).ok().flatten();
     let own_home = std::env::var_os("HOME").filter(|home| uid == Uid::current() && !home.is_empty()).map(PathBuf::from);
     let home = own_home.or(user.as_ref().map(|user| user.dir.clone()));
-    let home = home.with_context(|| format!("--merge-kubeconfig: the user {uid} has no home directory"))?;
+    let home = home.with_context(|| format!("the user {uid} has no home directory for a kubeconfig"))?;
     let gid = user.map_or_else(Gid::current, |user| user.gid).as_raw();
     let path = std::path::absolute(home.join(".kube/config"))?;
     Ok(MergedKubeconfig { path, uid: uid.as_raw(), gid, previous_context: String::new() })
 }
 
-/// Fails if the file cannot be read and parsed.
-pub fn check(file: &MergedKubeconfig) -> anyhow::Result<()> {
-    as_owner(file, || read(&file.path).map(drop))
+/// Reads and parses the file. One that does not exist has no entries.
+pub fn load(file: &MergedKubeconfig) -> anyhow::Result<Value> {
+    as_owner(file, || read(&file.path))
 }
 
 /// Copies the entries of the kubeconfig `source_path` under `name`. The context is selected if it is new, or with
@@ -43,12 +43,12 @@ pub fn remove(file: &MergedKubeconfig, name: &str) -> anyhow::Result<()> {
     if file.path.exists() { edit(file, |config| delete(config, name, &file.previous_context)) } else { Ok(()) }
 }
 
-fn find<'c>(config: &'c Value, list: &str, name: &str) -> Option<&'c Value> {
+pub fn find<'c>(config: &'c Value, list: &str, name: &str) -> Option<&'c Value> {
     config[list].as_array()?.iter().find(|entry| entry["name"] == name)
 }
 
 /// Returns the context that is no longer the current one.
-fn insert(config: &mut Value, name: &str, source: &Value, select: bool) -> Option<String> {
+pub fn insert(config: &mut Value, name: &str, source: &Value, select: bool) -> Option<String> {
     let existing = find(config, "contexts", name).map(|entry| entry["context"].clone());
     let should_select = select || existing.is_none();
     // The user may have set a namespace in the context.
@@ -105,7 +105,7 @@ fn parse(text: &str) -> anyhow::Result<Value> {
 }
 
 /// Changes the file atomically. The new content is written to `config.lock`, which is also kubectl's lock.
-fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T + Send) -> anyhow::Result<T> {
+pub fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T + Send) -> anyhow::Result<T> {
     as_owner(file, || {
         let path = file.path.canonicalize().unwrap_or(file.path.clone());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(&path))?;

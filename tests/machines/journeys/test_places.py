@@ -1,0 +1,36 @@
+"""One command joins a public server, a machine behind 1:1 NAT and two at home, and a site outlives one of the homes."""
+
+import pytest
+
+from harness.bench import wait_until
+from harness.places import Places
+from harness.workstation import CreatedCluster, SshMachine, Workstation
+from network.test_places import deploy, pod_on, wait_for_page
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_scattered_machines_become_one_cluster(bench):
+    places = Places(bench, SshMachine)
+    public, cloud, home1, home2 = places.machines
+    workstation = Workstation(bench)
+    workstation.alias("public", public)
+    workstation.alias("cloud", cloud, HostName=cloud.external)
+    for home in (home1, home2):
+        places.router(home).forward(22)
+        workstation.alias(home.name, home, HostName=places.router(home).address)
+
+    hosts = ["public", f"cloud,node-external-ip={cloud.external}", "home1", "home2"]
+    assert "has 1 server and 4 nodes" in workstation.skiff("cluster", "create", *hosts).stdout
+    cluster = deploy(CreatedCluster(workstation, [public], [cloud, home1, home2]))
+    places.assert_all_pairs(cluster, "web")
+
+    places.router(home1).renumber()
+    places.assert_all_pairs(cluster, "web")
+    wait_for_page(bench.pid, pod_on(home1, "site")[0], public.address, host="site")
+
+    places.router(home1).power_off()
+    wait_until("home2 runs the site", lambda: any(name.startswith("site") for name in home2.web_servers()))
+    for front in (public.address, cloud.external):
+        wait_for_page(bench.pid, pod_on(home2, "site")[0], front, host="site")
+    assert cluster.ready_nodes() == {"public", "cloud", "home2"}
