@@ -212,7 +212,8 @@ mod tests {
             };
             let uplinks: Vec<_> =
                 ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
-            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), ..Peer::default() };
+            let peer =
+                Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), ..Peer::default() };
             let describe = |peer_path| match peer_path {
                 PeerPath::Direct { node_ip, .. } => format!("by {node_ip}"),
                 PeerPath::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),

@@ -2,7 +2,7 @@
 //! independent stacks.
 
 use crate::change::change;
-use crate::config::{Config, HostPort, PodNetworkOptions, Ranges, inner_address, Overlay, tunnel_address};
+use crate::config::{Config, HostPort, Overlay, PodNetworkOptions, Ranges, inner_address, tunnel_address};
 use crate::ipam::AddressPool;
 use crate::layout::{self, OWN_ADDRESSES, OWN_PODS, OWN_SOURCES, TABLE};
 use crate::loopback;

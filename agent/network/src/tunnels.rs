@@ -2,8 +2,8 @@
 //!
 //! The echo requests also keep NAT mappings open, and show the peer this node's new address within a round.
 
-use crate::encrypted::echo;
 use crate::config::{Peer, inner_address, tunnel_address};
+use crate::encrypted::echo;
 use crate::network::{Inner, Network};
 use anyhow::{Context as _, Result};
 use skiff_netlink::netns;

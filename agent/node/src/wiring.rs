@@ -186,8 +186,7 @@ fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value) -> Kub
         (pods.streams().clone(), settings, Some(agent.mounts.clone())),
         Arc::new(move |duration| agent.link.disconnect_for(duration)),
         Arc::new(move || agent.dataplane.metrics().boxed()),
-        diagnostics::route(agent, &dns)
-            .merge(crate::kubelet::merged_logs::route(pods.merged_logs())),
+        diagnostics::route(agent, &dns).merge(crate::kubelet::merged_logs::route(pods.merged_logs())),
     )
 }
 

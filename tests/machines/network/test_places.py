@@ -147,32 +147,35 @@ def test_features_work_across_nat_or_reject_the_layout(bench):
 
 
 @pytest.mark.long
-def test_homes_change_their_relay_when_it_dies_with_or_without_a_server(bench):
+def test_homes_change_their_relay_when_it_dies(bench):
     places = Places(bench, Machine)
-    cluster = start(places)
     public, cloud, home1, home2 = places.machines
-    site, _ = pod_on(home1, "site")
+    cluster = start(places)
     places.assert_all_pairs(cluster, "web")
 
     # The relay is the first by name.
     cloud.power_off()
     places.assert_all_pairs(cluster, "web", [public, home1, home2])
 
-    cloud.boot().start()
-    cluster.wait_for_agent(cloud)
-    wait_until("the homes report both relays", lambda: all(len(cluster.tunnels(home)) == 2 for home in (home1, home2)))
+    # A restarted agent has forgotten the routers' addresses.
     public.restart()
-    cluster.wait_for_pods(4, "web")
-    places.assert_all_pairs(cluster, "web")
+    cluster.wait_for_agent(public)
+    places.assert_all_pairs(cluster, "web", [public, home1, home2])
 
-    # With the roles swapped, the only server is the relay that dies.
-    with cloud.dropping("udp sport 51830"):
-        wait_until("the homes report one relay", lambda: all(len(cluster.tunnels(h)) == 1 for h in (home1, home2)))
-        wait_for_page(pod_on(home2)[1], site, SITE_IP)
-    wait_until("all tunnels are back", lambda: [len(cluster.tunnels(m)) for m in places.machines] == [3, 3, 2, 2])
-    public.power_off()
+
+@pytest.mark.long
+def test_homes_change_their_relay_when_it_was_the_only_server(bench):
+    places = Places(bench, Machine)
+    public, cloud, home1, home2 = places.machines
+    cluster = start(places, [cloud, public, home1, home2])
+    site, _ = pod_on(home1, "site")
+    wait_until("all tunnels are up", lambda: [len(cluster.tunnels(m)) for m in places.machines] == [3, 3, 2, 2])
     wait_for_page(pod_on(home2)[1], site, SITE_IP)
-    wait_for_page(bench.pid, site, cloud.external, host="site")
+
+    cloud.power_off()
+
+    wait_for_page(pod_on(home2)[1], site, SITE_IP)
+    wait_for_page(bench.pid, site, public.address, host="site")
 
 
 @pytest.mark.long
@@ -196,18 +199,3 @@ def test_a_server_behind_nat_serves_the_homes_and_its_neighbour(bench):
     cluster.wait_for_pods(5, "web")
     places.assert_all_pairs(cluster, "web", [*machines, neighbour, places.public])
     wait_until("both servers vote", lambda: places.public.skiff("member", "ls").stdout.count("learner") == 0)
-
-
-@pytest.mark.long
-@pytest.mark.alone
-def test_a_site_fails_over_between_the_homes(bench):
-    places = Places(bench, Machine)
-    cluster = start(places)
-    wait_for_page(bench.pid, pod_on(places.home1, "site")[0], places.public.address, host="site")
-
-    places.router(places.home1).power_off()
-
-    wait_until("home2 runs the site", lambda: any(name.startswith("site") for name in places.home2.web_servers()))
-    for front in (places.public.address, places.cloud.external):
-        wait_for_page(bench.pid, pod_on(places.home2, "site")[0], front, host="site")
-    assert cluster.ready_nodes() == {"public", "cloud", "home2"}

@@ -143,7 +143,8 @@ impl Sessions {
     }
 
     pub fn statuses(&self) -> BTreeMap<Key, PeerStatus> {
-        let status = |session: &Session| PeerStatus { endpoint: session.endpoint, received_bytes: session.received_bytes };
+        let status =
+            |session: &Session| PeerStatus { endpoint: session.endpoint, received_bytes: session.received_bytes };
         self.sessions.iter().map(|(key, session)| (*key, status(session))).collect()
     }
 
@@ -163,8 +164,14 @@ impl Sessions {
             let keepalive_s = Some(remote.keepalive_s).filter(|seconds| *seconds > 0 && endpoint.is_some());
             let mut indexes = (1..INDEXES).map(|step| (self.last_index + step) % INDEXES);
             let index = indexes.find(|index| !self.by_index.contains_key(index))?;
-            let tunnel =
-                Tunn::new(local_key.private.clone(), key.into(), None, keepalive_s, index, Some(local_key.limiter.clone()));
+            let tunnel = Tunn::new(
+                local_key.private.clone(),
+                key.into(),
+                None,
+                keepalive_s,
+                index,
+                Some(local_key.limiter.clone()),
+            );
             self.last_index = index;
             self.by_index.insert(index, key);
             self.sessions.insert(key, Session { tunnel, endpoint, received_bytes: 0, index, initiated_at: None });

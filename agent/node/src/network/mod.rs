@@ -2,7 +2,6 @@
 
 pub(crate) mod cni;
 pub(crate) mod dead_nodes;
-pub(crate) mod placement;
 pub(crate) mod derived;
 pub(crate) mod destinations;
 pub(crate) mod dns;
@@ -10,6 +9,7 @@ pub(crate) mod encryption;
 pub(crate) mod external;
 pub(crate) mod isolation;
 pub(crate) mod isolation_facts;
+pub(crate) mod placement;
 pub(crate) mod pod_range;
 pub(crate) mod policy_revision;
 pub(crate) mod probes;

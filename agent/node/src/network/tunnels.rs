@@ -105,7 +105,8 @@ pub async fn publish(agent: &Agent) -> TaskResult {
             continue;
         };
 
-        let patch = skiff_json::json!({"metadata": {"annotations": {TUNNELS: report.map(|report| report.to_string())}}});
+        let patch =
+            skiff_json::json!({"metadata": {"annotations": {TUNNELS: report.map(|report| report.to_string())}}});
         let response = request(&agent.link, "PATCH", &path, &patch).await.map_err(anyhow::Error::msg);
         agent.link.report_round(response.context("could not publish this node's tunnels"));
         sleep(PUBLISH_EVERY).await;

@@ -65,7 +65,10 @@ async fn query(options: &Options) -> anyhow::Result<Option<Record>> {
 
     let mut conflicts = decide::conflicts(&record, &options.settings.flags);
     if has_virtual_ip && options.is_behind_nat() {
-        conflicts.push(format!("{}: join this machine as an agent, or remove the cluster's --virtual-ip", nat_objection(name)));
+        conflicts.push(format!(
+            "{}: join this machine as an agent, or remove the cluster's --virtual-ip",
+            nat_objection(name)
+        ));
     }
     if response.is_voter_name {
         conflicts.push(format!(
