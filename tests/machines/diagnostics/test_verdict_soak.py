@@ -44,7 +44,7 @@ class Clients:
             cluster._request(
                 "PATCH",
                 "/api/v1/namespaces/default/configmaps/pulse",
-                SimpleNamespace(address=VIP),
+                SimpleNamespace(outer_address=lambda: VIP),
                 body=json.dumps({"data": {"time": str(time.time())}}),
                 headers={"Content-Type": "application/merge-patch+json"},
             )

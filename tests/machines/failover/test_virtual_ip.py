@@ -39,7 +39,7 @@ def holders(cluster, address=VIP):
 
 
 def get(cluster, path, address=VIP):
-    return cluster.get(path, SimpleNamespace(address=address))
+    return cluster.get(path, SimpleNamespace(outer_address=lambda: address))
 
 
 def settled(cluster, candidates=3, address=VIP):
