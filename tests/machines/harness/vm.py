@@ -23,6 +23,15 @@ ExecStart=/usr/bin/python3 /opt/vm_guest.py
 Restart=always
 RestartSec=1
 """
+# With `restrict`, qemu's DHCP server offers an address but no router, and no packet leaves qemu.
+_STOCK_NETWORK = """[Match]
+Name=en*
+
+[Network]
+DHCP=ipv4
+Gateway=10.0.2.2
+DNS=10.0.2.3
+"""
 # The first process unpacks the test's files from the second disk, then becomes systemd.
 _INIT = 'init=/bin/sh -- -c "tar -xf /dev/vdb -C / --skip-old-files; sync; exec /sbin/init"'
 
@@ -45,19 +54,24 @@ def _write_disk(path, texts, files):
 class VirtualMachine:
     """`files` appear in the machine's /opt, and the shipped units in /opt/systemd.
 
-    It has a network device only with `bench`, on that bench's bridge.
+    With `bench`, it has a network device on that bench's bridge. With `stock`, it is Debian's base system with
+    AppArmor, swap and systemd-resolved, and systemd-networkd manages a device that leads nowhere.
     """
 
-    def __init__(self, directory, suite, files, kernel_flags="", bench=None):
+    def __init__(self, directory, suite, files, kernel_flags="", bench=None, stock=False):
         self.name, self._ids = suite, itertools.count()
         self._console, disk, control = (directory / f"{suite}.{kind}" for kind in ("console", "tar", "control"))
         texts = {"etc/systemd/system/guest.service": _GUEST_UNIT}
+        if stock:
+            texts["etc/systemd/network/50-uplink.network"] = _STOCK_NETWORK
+        else:
+            kernel_flags = f"apparmor=0 systemd.mask=systemd-networkd-wait-online.service {kernel_flags}"
         files = {"vm_guest.py": Path(__file__).with_name("vm_guest.py"), "systemd": ROOT / "docs/systemd", **files}
         _write_disk(disk, texts, {f"opt/{name}": source for name, source in files.items()})
-        system = image(suite)
+        system = image(suite, stock)
         command_line = (
-            "root=/dev/vda rw console=ttyS0 quiet mitigations=off apparmor=0 systemd.wants=guest.service "
-            f"systemd.hostname=server systemd.mask=systemd-networkd-wait-online.service {kernel_flags} {_INIT}"
+            "root=/dev/vda rw console=ttyS0 quiet mitigations=off systemd.wants=guest.service "
+            f"systemd.hostname=server {kernel_flags} {_INIT}"
         )
         # With -icount the guest's clock follows its instructions, so slow emulation causes no timeouts in the guest.
         # On a bench it has to keep the time of its peers instead.
@@ -74,6 +88,8 @@ class VirtualMachine:
             *("-qmp", f"unix:{self._monitor},server=on,wait=off"),
         ]
         launcher = ["nice"]
+        if stock:
+            options += ["-netdev", "user,id=uplink,restrict=on", "-device", "virtio-net-pci,netdev=uplink,romfile="]
         if bench:
             bench.sh(f"ip tuntap add {suite} mode tap; ip link set {suite} master bridge0 up")
             options += ["-netdev", f"tap,id=bench,ifname={suite},script=no,downscript=no"]
