@@ -4,6 +4,7 @@
 //! closing it races with the client's next request.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -12,24 +13,29 @@ const IDLE_GRACE: Duration = Duration::from_millis(300);
 
 /// The address that is leaving this machine. Each HTTP connection that it may concern holds a receiver.
 #[derive(Default)]
-pub struct Leaving(watch::Sender<Option<IpAddr>>);
+pub struct Leaving {
+    address: watch::Sender<Option<IpAddr>>,
+    /// Whether any address has ever been leaving. Until then, responses need not take the channel's lock.
+    has_begun: AtomicBool,
+}
 
 /// Connections to the address close for as long as this lives.
 pub struct Departure(watch::Sender<Option<IpAddr>>);
 
 impl Leaving {
     pub fn begin(&self, address: IpAddr) -> Departure {
-        self.0.send_replace(Some(address));
-        Departure(self.0.clone())
+        self.has_begun.store(true, Ordering::Relaxed);
+        self.address.send_replace(Some(address));
+        Departure(self.address.clone())
     }
 
     pub fn includes(&self, local: IpAddr) -> bool {
-        *self.0.borrow() == Some(local.to_canonical())
+        self.has_begun.load(Ordering::Relaxed) && *self.address.borrow() == Some(local.to_canonical())
     }
 
     /// Counts a connection to `local` as open until the result is dropped.
     pub fn track(&self, local: IpAddr) -> Tracked {
-        Tracked { local: local.to_canonical(), address: Some(self.0.subscribe()) }
+        Tracked { local: local.to_canonical(), address: Some(self.address.subscribe()) }
     }
 }
 

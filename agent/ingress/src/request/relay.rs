@@ -69,12 +69,10 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let hsts = proxy.headers.hsts_for(origin);
 
     while !is_last {
-        let deadline = Instant::now() + head_timeout;
+        let idle_since = Instant::now();
+        let deadline = idle_since + head_timeout;
         let is_idle = client.input.bytes.is_empty();
-        let read = poll_fn(|cx| match client.poll_request(deadline, cx) {
-            Poll::Pending => leaving.as_mut().poll(cx).map(|()| Ok(0)),
-            read => read,
-        });
+        let read = poll_fn(|cx| client.poll_request(idle_since, deadline, leaving.as_mut(), cx));
         if is_idle && read.await? == 0 {
             break;
         }
@@ -206,11 +204,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    fn poll_request(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        match self.input.poll_fill(&mut self.stream, cx) {
-            Poll::Pending => self.poll_deadline(deadline, cx).map(|()| Err(io::ErrorKind::TimedOut.into())),
-            read => read,
+    /// Reads the start of the next request. `leaving` counts as the end of the stream.
+    fn poll_request(
+        &mut self,
+        idle_since: Instant,
+        deadline: Instant,
+        leaving: Pin<&mut impl Future<Output = ()>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(read) = self.input.poll_fill(&mut self.stream, cx) {
+            return Poll::Ready(read);
         }
+
+        // Polling `leaving` takes a lock that all connections share. A busy one is closed by its next response.
+        ready!(self.poll_deadline(deadline.min(idle_since + WATCH_AFTER), cx));
+        if leaving.poll(cx).is_ready() {
+            return Poll::Ready(Ok(0));
+        }
+        self.poll_deadline(deadline, cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Fails if the client has disconnected, and wakes the task when it does. Reads no further than its next request.
