@@ -1,8 +1,8 @@
 //! Top-level command-line definition and subcommand dispatch.
 
 use crate::commands::{
-    admin, backup, build, builder, compose, container, dashboard, demo, hosts, install, kube, recover, run, service, shared,
-    start_empty, status, store, up,
+    admin, backup, build, builder, compose, container, dashboard, demo, hosts, install, kube, recover, run, service,
+    shared, start_empty, status, store, up,
 };
 use crate::data_dir;
 use crate::missing_data::{ExpectedData, Service};

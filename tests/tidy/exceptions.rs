@@ -74,7 +74,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
     ("controller/reconcile/src/external/sites.rs", &["spec.hostnames", "spec.parentRefs", "backendRefs"]),
     // A kubeconfig, and the agent's servers.json.
-    ("cli/src/commands/up/user_kubeconfig.rs", &[]),
+    ("cli/src/commands/shared/user_kubeconfig.rs", &[]),
+    ("cli/src/commands/hosts/create.rs", &[]),
+    ("cli/src/commands/hosts/kubeconfig.rs", &[]),
     ("cli/src/commands/service/health.rs", &["servers"]),
     // Table responses of the API.
     ("cli/src/commands/kube/get.rs", &["rows"]),

@@ -23,8 +23,8 @@ use std::time::Instant;
 #[derive(clap::Args, Debug)]
 #[group(id = "creation")]
 pub struct Options {
-    /// Make the first COUNT hosts servers [default: 3, or 1 if fewer than three hosts reach each other without NAT; 2 of
-    /// two with --virtual-ip]
+    /// Make the first COUNT hosts servers [default: 3, or 1 if fewer than three hosts reach each other without NAT; 2
+    /// of two with --virtual-ip]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
     servers: Option<u8>,
     /// Kubeconfig to add the cluster to [default: the first file of $KUBECONFIG, or ~/.kube/config]
