@@ -1,5 +1,5 @@
 //! Finds the nodes whose pods this node cannot reach, with one packet to each of a few peers in every round. While
-//! that lasts, this node prefers the endpoints on other nodes. The finding of one node thus affects only its own traffic.
+//! that lasts, this node prefers the endpoints on other nodes. One node's finding thus affects only its own traffic.
 
 use super::latest::publish;
 use crate::context::Agent;

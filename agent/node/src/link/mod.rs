@@ -71,7 +71,7 @@ struct Inner {
     servers: watch::Sender<Vec<String>>,
     gateway: Arc<Gateway>,
     /// By server address.
-    round_trips: Mutex<HashMap<String, Duration>>,
+    round_trips: round_trip::RoundTrips,
     /// The address of the last session that worked.
     current: Mutex<String>,
     /// The connections on which servers currently send calls, by address.
@@ -159,7 +159,7 @@ impl Link {
             fresher_server: watch::Sender::default(),
             servers: watch::Sender::new(enrolled.servers),
             gateway: Arc::new(Gateway::new(enrolled.given)),
-            round_trips: Mutex::default(),
+            round_trips: round_trip::RoundTrips::default(),
             current: Mutex::default(),
             connected: Mutex::default(),
             sources: Mutex::default(),
@@ -306,12 +306,29 @@ impl Link {
         anyhow::ensure!(!self.is_in_drill(), "this node is disconnected by a drill");
         let Inner { trust, own, gateway, servers, .. } = &*self.inner;
         let behind_gateway = gateway.target(addr, &servers.borrow());
-        let keepalive = grpc::FAST_KEEPALIVE + self.allowance(addr) / 2;
+        let keepalive = grpc::FAST_KEEPALIVE + self.inner.round_trips.allowance(addr) / 2;
 
         let link = self.clone();
         let addr = addr.to_owned();
         let dial = move |tls| link.clone().dial(addr.clone(), behind_gateway, observer.clone(), tls);
         Ok(grpc::with_dialer(skiff_identity::client_with(trust, Some(own))?, keepalive, dial))
+    }
+
+    /// Connects to a server. With `behind_gateway`, that address is also searched through the gateway.
+    async fn dial(
+        self,
+        addr: String,
+        behind_gateway: Option<std::net::SocketAddr>,
+        observer: Weak<round_trip::ObservedSocket>,
+        tls: Arc<rustls::ClientConfig>,
+    ) -> std::io::Result<grpc::TlsStream> {
+        let stream = match behind_gateway {
+            Some(server) => self.inner.gateway.dial(server, tls).await?,
+            None => grpc::dial(None, &addr, tls).await?,
+        };
+
+        self.inner.round_trips.record(addr, &stream, &observer)?;
+        Ok(stream)
     }
 
     /// Whether this node is connected to more than half of the servers.

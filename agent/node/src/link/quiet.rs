@@ -32,8 +32,9 @@ impl Link {
             let addr = addr.clone();
             let dial = link.clone().dial(addr.clone(), None, observer.clone(), tls);
             async move {
-                let stream = tokio::time::timeout(SILENCE_MAX + link.allowance(&addr), dial).await??;
-                fail_on_silence(stream.get_ref().0, SILENCE_MAX + link.allowance(&addr))?;
+                let stream =
+                    tokio::time::timeout(SILENCE_MAX + link.inner.round_trips.allowance(&addr), dial).await??;
+                fail_on_silence(stream.get_ref().0, SILENCE_MAX + link.inner.round_trips.allowance(&addr))?;
                 Ok(stream)
             }
         }))

@@ -1,11 +1,10 @@
-//! Dials servers and measures the round trip to each, from which the timeouts of a distant one follow.
+//! Measures the round trip to each server, from which the timeouts of a distant one follow.
 
-use super::Link;
-use skiff_client::grpc::{self, TlsStream};
+use skiff_client::grpc::TlsStream;
+use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 /// Linux may delay an acknowledgement by 40 ms, which the smoothed round trip includes.
@@ -14,31 +13,25 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 /// The socket of a channel's latest connection. It stays open until this is dropped.
 pub(super) type ObservedSocket = parking_lot::Mutex<Option<OwnedFd>>;
 
-impl Link {
-    /// Connects to a server. With `behind_gateway`, that address is also searched through the gateway.
-    pub(super) async fn dial(
-        self,
-        addr: String,
-        behind_gateway: Option<SocketAddr>,
-        observer: Weak<ObservedSocket>,
-        tls: Arc<rustls::ClientConfig>,
-    ) -> io::Result<TlsStream> {
-        let stream = match behind_gateway {
-            Some(server) => self.inner.gateway.dial(server, tls).await?,
-            None => grpc::dial(None, &addr, tls).await?,
-        };
+/// The round trip of the latest connection to each server, by address.
+#[derive(Default)]
+pub(super) struct RoundTrips(parking_lot::Mutex<HashMap<String, Duration>>);
 
+impl RoundTrips {
+    /// Measures a new connection, and gives its socket to the observer.
+    pub fn record(&self, addr: String, stream: &TlsStream, observer: &Weak<ObservedSocket>) -> io::Result<()> {
         let socket = stream.get_ref().0.as_fd();
-        self.inner.round_trips.lock().insert(addr, round_trip(socket)?);
+        self.0.lock().insert(addr, round_trip(socket)?);
+
         if let Some(observer) = observer.upgrade() {
             *observer.lock() = Some(socket.try_clone_to_owned()?);
         }
-        Ok(stream)
+        Ok(())
     }
 
     /// How much longer a connection to this server may be silent because of its distance.
-    pub(super) fn allowance(&self, addr: &str) -> Duration {
-        skiff_proto::round_trip::allowance(self.inner.round_trips.lock().get(addr).copied().unwrap_or_default())
+    pub fn allowance(&self, addr: &str) -> Duration {
+        skiff_proto::round_trip::allowance(self.0.lock().get(addr).copied().unwrap_or_default())
     }
 }
 

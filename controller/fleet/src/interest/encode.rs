@@ -77,8 +77,8 @@ pub fn reads(pod: &[u8]) -> PodReferences {
     reads
 }
 
-/// A node's summary for its peers: addresses, pod CIDRs, keys and tunnels. Most conditions are omitted: they change often.
-/// Returns `None` until the node has addresses, since each broadcast is costly in a large cluster.
+/// A node's summary for its peers: addresses, pod CIDRs, keys and tunnels. Most conditions change often, and
+/// are omitted. Returns `None` until the node has addresses, since each broadcast is costly in a large cluster.
 pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
     let mut summary = json!({
