@@ -34,3 +34,20 @@ def test_scattered_machines_become_one_cluster(bench):
     for front in (public.address, cloud.external):
         wait_for_page(bench.pid, pod_on(home2, "site")[0], front, host="site")
     assert cluster.ready_nodes() == {"public", "cloud", "home2"}
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_host_behind_nat_joins_only_a_cluster_with_wireguard(bench):
+    places = Places(bench, SshMachine)
+    workstation = Workstation(bench)
+    workstation.alias("public", places.public)
+    places.router(places.home1).forward(22)
+    workstation.alias("home1", places.home1, HostName=places.router(places.home1).address)
+    workstation.skiff("cluster", "create", "public")
+
+    for command in (["add", "home1"], ["create", "public", "home1"]):
+        refused = workstation.skiff("cluster", *command, check=False)
+        assert refused.returncode == 1 and "NAT separates the machines" in refused.stderr
+
+    assert "2 nodes" in workstation.skiff("cluster", "create", "--overlay=wireguard", "public", "home1").stdout

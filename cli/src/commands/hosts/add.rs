@@ -94,13 +94,17 @@ async fn plan<'a>(
     let mut machines = machine::prepare(hosts, facts, targets, &roles, &options.install).await?;
     collect(machines.iter().map(|machine| machine.check_name(state)).collect())?;
 
+    // A host that is a server is among both.
+    let others = places.into_iter().filter(|place| place.role != Some(Role::Server));
+    let places: Vec<_> = servers.into_iter().chain(others).collect();
     if state.uses_wireguard() {
         for machine in machines.iter_mut().filter(|machine| machine.facts.joined.is_none()) {
             if machine.default_to_wireguard() {
                 machine.host.progress.note(&format!("{} gets --overlay wireguard, like the other nodes", machine.name));
             }
         }
-    } else if layout::is_scattered(&[servers, places].concat()) {
+    } else if layout::is_scattered(&places) {
+        options.install.ensure_no_nat(&places)?;
         let warning = "the machines seem to be on different networks; NAT needs --overlay wireguard on all of them";
         hosts[0].progress.note(&format!("warning: {warning}"));
     }

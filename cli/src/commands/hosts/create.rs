@@ -111,6 +111,9 @@ async fn plan<'a>(
     let roles = layout::roles(&places, options.servers.map(usize::from), has_virtual_ip)?;
     let mut machines = machine::prepare(hosts, facts, targets, &roles, &options.install).await?;
     choose_overlay(&mut machines, founder, &places);
+    if machines[founder].setting("overlay").is_none_or(|overlay| overlay != "wireguard") {
+        options.install.ensure_no_nat(&places)?;
+    }
     machine::warn_of_versions(&machines, &machines[founder].program.version);
 
     // A server that is stopped cannot be queried yet, so `join_others` repeats this check.

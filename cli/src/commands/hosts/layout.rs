@@ -46,6 +46,16 @@ pub fn is_scattered(places: &[Place]) -> bool {
     has_private && places.len() > 1 && places.iter().enumerate().any(has_other_network)
 }
 
+/// Whether two of the machines are in different private networks, which only WireGuard connects.
+pub fn needs_wireguard(places: &[Place]) -> bool {
+    let is_behind_router = |place: &&Place| place.is_translated && !place.is_exposed();
+    let has_stranger = |(index, place): (usize, &Place)| {
+        let mut others = places.iter().enumerate().filter(|(other, _)| *other != index);
+        others.any(|(_, other)| other.is_apart_from(place))
+    };
+    places.iter().enumerate().filter(|(_, place)| is_behind_router(place)).any(has_stranger)
+}
+
 /// The roles in a new cluster, or in one whose creation is repeated. No host changes its role.
 ///
 /// Two servers tolerate no failure, so they are the default only if they can share a virtual IP.
@@ -91,6 +101,25 @@ pub fn added_roles(servers: &[Place], places: &[Place], requested: Option<Role>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_translated_host_of_another_network_needs_wireguard() {
+        let at = |address: &str, is_translated| Place {
+            address: address.parse().ok(),
+            has_external_ip: false,
+            is_translated,
+            role: None,
+        };
+
+        for (places, expected) in [
+            ([at("172.29.0.1", false), at("192.168.1.2", true)], true),
+            ([at("192.168.1.2", true), at("192.168.1.2", true)], true),
+            ([at("10.0.0.1", true), at("10.0.1.2", true)], false),
+            ([at("10.0.0.1", false), at("192.168.1.2", false)], false),
+        ] {
+            assert_eq!(needs_wireguard(&places), expected, "{places:?}");
+        }
+    }
     use std::sync::atomic::{AtomicU8, Ordering};
 
     /// A word is a kind of machine, optionally with the role that it has.

@@ -3,7 +3,7 @@
 use super::binaries::{self, BinaryArgs, Program};
 use super::control::{Control, State};
 use super::host::{Facts, Host, collect, on_each};
-use super::layout::Place;
+use super::layout::{self, Place};
 use super::ssh::quote;
 use super::targets::{EXTERNAL_IP, InstallFlags, Target, first, key_name};
 use crate::commands::cluster::is_ready;
@@ -37,7 +37,8 @@ pub struct InstallArgs {
     /// Run the checks and print the changes, without making them
     #[arg(long)]
     pub dry_run: bool,
-    /// Install even if a host's clock is wrong, or a check of `skiff doctor --preflight` would fail
+    /// Install even if a host's clock is wrong, NAT seems to separate hosts without WireGuard, or a check of
+    /// `skiff doctor --preflight` would fail
     #[arg(long)]
     skip_preflight: bool,
     /// How long to wait until a host is ready
@@ -52,6 +53,16 @@ pub struct InstallArgs {
 impl InstallArgs {
     pub fn targets(&self) -> anyhow::Result<Vec<Target>> {
         Target::parse_all(&self.hosts, &self.flags)
+    }
+
+    /// For a cluster without WireGuard: fails if NAT would keep its pods apart.
+    pub fn ensure_no_nat(&self, places: &[Place]) -> anyhow::Result<()> {
+        ensure!(
+            self.skip_preflight || !layout::needs_wireguard(places),
+            "NAT separates the machines, so their pods could not reach each other; run `skiff cluster create --overlay \
+             wireguard` with all hosts of the cluster, or pass --skip-preflight if their networks are routed"
+        );
+        Ok(())
     }
 }
 
