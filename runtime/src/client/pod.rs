@@ -177,6 +177,11 @@ impl Pod {
 
     async fn start(&self, mut spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
         check_name("container id", &spec.id)?;
+        let needs_profile = spec.security.apparmor_profile.as_deref().is_some_and(|name| name != apparmor::UNCONFINED);
+        if (needs_profile || !spec.devices.is_empty()) && !self.supports_apparmor() {
+            return Err(Error::OldHelper { feature: "AppArmor and device" });
+        }
+
         if spec.security.apparmor_profile.is_some() || apparmor::is_enabled() {
             let security = spec.security.clone();
             let pod = self.spec().clone();
@@ -187,9 +192,6 @@ impl Pod {
 
         if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
             return Err(Error::OldHelper { feature: "seccomp profile" });
-        }
-        if (spec.security.apparmor_profile.is_some() || !spec.devices.is_empty()) && !self.supports_apparmor() {
-            return Err(Error::OldHelper { feature: "AppArmor and device" });
         }
         if !spec.hooks.is_empty() && !self.shared.config.knows_hooks {
             return Err(Error::OldHelper { feature: "CDI hook" });
