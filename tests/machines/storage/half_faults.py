@@ -66,7 +66,7 @@ def excluded(cluster, server=None):
 def wait_for_exclusion(cluster, suspects, cause):
     """Waits until a server that has no fault shows which machine is out and why. Returns its name."""
     witness = next(server for server in cluster.servers if server not in suspects)
-    (name,) = wait_until("a machine is taken out", lambda: excluded(cluster, witness), 90)
+    (name,) = wait_until("a machine is taken out", lambda: excluded(cluster, witness), 60)
     assert name in [machine.name for machine in suspects]
 
     def is_explained():
