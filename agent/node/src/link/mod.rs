@@ -4,6 +4,7 @@
 //! connections, and any server may request streams. Reports are level-triggered: the latest status of each pod is
 //! stored and resent to a new server.
 
+mod calls;
 mod credentials;
 mod failures;
 mod gateway;
@@ -14,6 +15,7 @@ mod outage;
 mod outbox;
 mod quiet;
 mod round_trip;
+mod session;
 mod split;
 mod stale;
 mod status;
@@ -21,41 +23,30 @@ mod status;
 use super::machine::{Machine, NodeState};
 use super::tables::Tables;
 use crate::membership::cluster_pin::ClusterPin;
-use crate::membership::enrol::{Enrolled, remember_servers};
+use crate::membership::enrol::Enrolled;
 use crate::membership::identity::Halt;
-use crate::membership::removed::{NodeRemoved, RejectionTracker};
+use crate::membership::removed::RejectionTracker;
 use crate::network::policy_revision;
-use anyhow::Context as _;
-use failures::StreamFailures;
 use gateway::Gateway;
 use outage::Outage;
 use outbox::Outbox;
 use parking_lot::Mutex;
-use skiff_client::cluster_id::ServerCluster;
 use skiff_client::grpc;
-use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_daemon::tasks;
 use skiff_identity::{ReloadableCert, Token, Trust};
 use skiff_pods::{Lease, Report};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
-use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
-use status::{StatusCorrections, is_status_stale};
+use status::StatusCorrections;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 const RETRY: Duration = Duration::from_millis(100);
-/// Interval at which the node's conditions are resent, as by the kubelet. Each time is a write to every server's disk.
-const STATUS_EVERY: Duration = Duration::from_secs(300);
-/// Interval at which the causes of a lasting outage are updated.
-const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(60);
-/// A stream that is blocked for this long is abandoned.
-const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Inner {
     dir: PathBuf,
@@ -111,16 +102,6 @@ struct Inner {
     pin: Mutex<ClusterPin>,
     survey_now: Notify,
     rejections: Mutex<RejectionTracker>,
-}
-
-/// Marks the error of a server whose state is older than this node's.
-#[derive(Debug)]
-struct ServerBehind;
-
-impl std::fmt::Display for ServerBehind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the server has an older state than this node")
-    }
 }
 
 pub struct ConnectionAddresses {
@@ -197,10 +178,11 @@ impl Link {
     /// Returns the cluster settings: the stored ones after a restart, or else those from the first server to respond.
     pub async fn welcome(&self, dir: &Path) -> anyhow::Result<pb::Welcome> {
         let path = dir.join("welcome.pb");
+
+        // A power failure may have left the file empty.
         if let Ok(stored) = std::fs::read(&path)
             && let Ok(welcome) = <pb::Welcome as prost::Message>::decode(&stored[..])
-// A power failure may have left the file empty.
-&& !welcome.cluster_cidr.is_empty()
+            && !welcome.cluster_cidr.is_empty()
         {
             return Ok(welcome);
         }
@@ -448,157 +430,6 @@ impl Link {
         }
     }
 
-    /// Runs sessions in a loop, rotating through the servers.
-    pub async fn session_loop(self) -> TaskResult {
-        let mut server_index = 0;
-        let mut reported_at = Instant::now();
-
-        loop {
-            let servers = self.addresses();
-            let addr = &servers[server_index % servers.len()];
-            let mut should_retry_server = false;
-            let mut fresher = self.inner.fresher_server.subscribe();
-            let result = tokio::select! {
-                result = self.session(addr) => result,
-                changed = fresher.changed() => changed.map(|()| fresher.mark_changed()).map_err(Into::into),
-            };
-            self.inner.has_session.store(false, Ordering::Relaxed);
-
-            match result {
-                Ok(()) => tracing::debug!(addr, "session closed"),
-                Err(error) if error.is::<NodeRemoved>() => self.handle_rejection(addr, &error).await,
-                Err(error) => should_retry_server = self.note_failure(addr, &error, &mut reported_at),
-            }
-
-            // Servers may have joined during the session, and the next index could then be the same, dead server.
-            server_index = self.addresses().iter().position(|server| server == addr).unwrap_or(server_index);
-            server_index += usize::from(!should_retry_server);
-            if fresher.has_changed()? {
-                let position = self.addresses().iter().position(|server| *server == *fresher.borrow());
-                server_index = position.unwrap_or(server_index);
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    }
-
-    /// Returns whether to try the same server again.
-    fn note_failure(&self, addr: &str, error: &anyhow::Error, reported_at: &mut Instant) -> bool {
-        tracing::debug!(addr, "session failed: {error:#}");
-        let addresses = self.addresses();
-        let mut outage = self.inner.outage.lock();
-
-        let new_outage = outage.fail(addr, error.root_cause().to_string(), &addresses);
-        let ongoing_outage = || outage.describe(&addresses).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
-        if let Some(causes) = new_outage.or_else(ongoing_outage) {
-            let message =
-                format!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
-            tasks::report_error(&message);
-            *reported_at = Instant::now();
-        }
-
-        error.is::<ServerBehind>() && outage.note_behind(&addresses)
-    }
-
-    fn note_connected(&self, addr: &str) {
-        *self.inner.current.lock() = addr.to_owned();
-        self.inner.has_session.store(true, Ordering::Relaxed);
-        tracing::debug!(addr, "session opened");
-        tasks::report_success();
-
-        if self.inner.outage.lock().end() {
-            tracing::info!("connected to the server at {addr} again");
-        }
-    }
-
-    async fn session(&self, addr: &str) -> anyhow::Result<()> {
-        let inner = &self.inner;
-        let mut redial = inner.redial.subscribe();
-        let (sender, outgoing) = mpsc::channel(64);
-
-        let object = inner.machine.object(&inner.state.lock());
-        let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let is_restored = inner.outage.lock().is_restored(&self.addresses());
-        let revision = if is_restored { 0 } else { inner.tables.borrow().desired.revision };
-        let capabilities = skiff_proto::capabilities::of_agent();
-        let register = pb::Register { node, node_json: object.to_string().into(), revision, capabilities };
-        sender.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
-
-        let mut client = grpc::client(self.channel(addr)?);
-        let to_error = |status: &tonic::Status| match status.code() {
-            tonic::Code::Unauthenticated => NodeRemoved(status.message().to_owned()).into(),
-            tonic::Code::AlreadyExists => self.halt_as_duplicate(status),
-            tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
-            _ => grpc::status_to_error(addr, status),
-        };
-        let response = client.session(self.pinned(ReceiverStream::new(outgoing))).await;
-        let response =
-            response.inspect_err(|status| self.note_cluster_of(status)).map_err(|status| to_error(&status))?;
-        let cluster = ServerCluster::of(response.metadata());
-        let mut incoming = response.into_inner();
-
-        inner.outbox.lock().start_session();
-        inner.wake.notify_one();
-        let send_messages = self.clone().send_loop(sender);
-
-        let receive_messages = async {
-            let mut decoder = Reassembler::default();
-            let mut is_first = true;
-            loop {
-                match incoming.message().await {
-                    Ok(Some(message)) => {
-                        if is_first {
-                            is_first = false;
-                            self.pin_first_cluster(&cluster);
-                            self.note_connected(addr);
-                        }
-                        self.handle_message(&mut decoder, message).context("decoding a server message")?;
-                    }
-                    Ok(None) => return Ok(()),
-                    Err(status) => return Err(to_error(&status)),
-                }
-            }
-        };
-
-        tokio::select! {
-            result = receive_messages => result,
-            result = send_messages => result,
-            _ = redial.changed() => Ok(()),
-        }
-    }
-
-    fn handle_message(&self, decoder: &mut Reassembler, message: pb::ToAgent) -> Result<(), prost::DecodeError> {
-        use pb::to_agent::Message;
-        match message.message {
-            Some(Message::Welcome(welcome)) => {
-                if !welcome.servers.is_empty() && *self.inner.servers.borrow() != welcome.servers {
-                    if let Err(error) = remember_servers(&self.inner.dir, &welcome.servers) {
-                        tracing::warn!("could not store the server addresses: {error:#}");
-                    }
-                    self.inner.servers.send_replace(welcome.servers.clone());
-                }
-
-                self.update_trust(&welcome);
-                self.check_pod_range(&welcome);
-                self.inner.rejections.lock().accepted();
-                self.inner.welcome.send_replace(Some(welcome));
-            }
-            Some(Message::Objects(_)) if self.is_halted() => {}
-            Some(Message::Objects(part)) => {
-                if let Some(update) = decoder.push(part)? {
-                    self.apply_update(&update);
-                }
-            }
-            Some(Message::Token(response)) => {
-                if let Some(waiter) = self.inner.tokens.lock().remove(&response.id) {
-                    let result = if response.error.is_empty() { Ok(response.token) } else { Err(response.error) };
-                    let _ = waiter.send(result);
-                }
-            }
-            None => {}
-        }
-        Ok(())
-    }
-
     /// Sends resource usage to every server.
     pub fn report_usage(&self, mut usage: pb::Usage) {
         let tables = self.inner.tables.borrow().clone();
@@ -618,101 +449,5 @@ impl Link {
     /// Sets the Ingress response counts for the next heartbeats, and returns whether there were new responses.
     pub fn report_responses(&self, responses: pb::Responses) -> bool {
         self.inner.responses.lock().replace(responses).is_some_and(|previous| previous.total != responses.total)
-    }
-
-    fn apply_update(&self, update: &ObjectUpdate) {
-        let mut tables = Tables::clone(&self.inner.tables.borrow());
-        tables.apply(&update.objects, update.revision, update.complete);
-        self.inner.outbox.lock().observe(&tables.desired, &update.objects);
-        let is_ready = self.inner.state.lock().is_ready();
-        let needs_correction = is_status_stale(&tables, self.inner.machine.name(), is_ready, &update.objects);
-        self.inner.tables.send_replace(Arc::new(tables));
-        if needs_correction || self.inner.outbox.lock().has_overwritten() {
-            self.inner.corrections.lock().schedule(Instant::now());
-        }
-        self.inner.wake.notify_one();
-    }
-
-    /// Sends queued messages for the duration of the session.
-    async fn send_loop(self, sender: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
-        let mut resend_at = Instant::now() + STATUS_EVERY;
-        loop {
-            let messages = self.inner.outbox.lock().take();
-            for message in messages {
-                let message = pb::FromAgent { message: Some(message) };
-                tokio::time::timeout(SEND_TIMEOUT, sender.send(message)).await??;
-            }
-
-            let correct_at = self.inner.corrections.lock().next;
-            tokio::select! {
-                () = self.inner.wake.notified() => {}
-                () = tokio::time::sleep_until(correct_at.unwrap_or(resend_at).into()) => {
-                    resend_at = Instant::now() + STATUS_EVERY;
-                    self.inner.corrections.lock().mark_sent(Instant::now());
-                    self.inner.outbox.lock().resend_overwritten();
-                    self.send_status(&self.inner.state.lock());
-                }
-            }
-        }
-    }
-
-    /// Maintains a heartbeat task and a call listener for every server.
-    pub async fn connect_to_all_servers(self) -> TaskResult {
-        let mut servers = self.inner.servers.subscribe();
-        let mut server_tasks: BTreeMap<String, Tasks<(Link, String)>> = BTreeMap::new();
-        loop {
-            let advertised = servers.borrow_and_update().clone();
-            server_tasks.retain(|addr, _| advertised.contains(addr));
-            self.inner.connected.lock().retain(|addr, _| advertised.contains(addr));
-            self.inner.connection_changes.send_replace(());
-            for addr in advertised {
-                server_tasks.entry(addr.clone()).or_insert_with(|| {
-                    let tasks = Tasks::new((self.clone(), addr.clone())).about(addr);
-                    tasks.spawn("heartbeat", |(link, addr)| link.beat(addr));
-                    tasks.spawn("calls", |(link, addr)| link.listen_for_calls(addr));
-                    tasks
-                });
-            }
-            servers.changed().await?;
-        }
-    }
-
-    async fn listen_for_calls(self, addr: String) -> TaskResult {
-        let mut failures = StreamFailures::default();
-        loop {
-            self.wait_while_foreign(&addr).await;
-            let result = self.receive_calls(&addr, &mut failures).await;
-            if self.inner.connected.lock().remove(&addr).is_some() {
-                self.inner.connection_changes.send_replace(());
-            }
-
-            if let Err(error) = result {
-                let is_server_up = self.has_session() && *self.inner.current.lock() == addr;
-                failures.record(&error, is_server_up);
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    }
-
-    async fn receive_calls(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
-        let mut redial = self.inner.redial.subscribe();
-        let mut servers = self.inner.servers.subscribe();
-        let is_only_server = servers.borrow().len() == 1;
-        let channel = if is_only_server { self.quiet_channel(addr, Weak::new()) } else { self.channel(addr) }?;
-        let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
-        self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
-        self.inner.connection_changes.send_replace(());
-        failures.clear();
-
-        loop {
-            let call = tokio::select! {
-                call = calls.message() => call?,
-                // Streams on the old connection stay open after a reconnect.
-                _ = redial.changed() => None,
-                _ = servers.wait_for(|servers| servers.len() > 1), if is_only_server => None,
-            };
-            let Some(call) = call else { return Ok(()) };
-            self.inner.calls.send((channel.clone(), call)).await?;
-        }
     }
 }
