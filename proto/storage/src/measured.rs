@@ -29,6 +29,8 @@ pub struct Measurement {
     pub monitor: Option<DaemonMeasurement>,
     /// The age of the oldest request that the OSD has not completed.
     pub oldest_request_ms: u64,
+    /// The longest time for which a volume of this machine is known to have completed no request.
+    pub volume_wait_ms: u64,
     /// The peers whose OSD did not respond to the probe.
     pub unreachable: BTreeSet<String>,
     /// The machine's time of day when it received the request, and when it responded. Its monitor's clock counts.

@@ -65,12 +65,14 @@ impl NodeStorage {
             unreachable_peers(&request),
         );
 
+        let volume_wait = self.volume_waits()?.into_values().max().unwrap_or_default();
         let ahead_ms = monitor.map_or(0, |(_, reading)| reading.ahead_ms);
         let measurement = Measurement {
             address: Some(self.address),
             osd: osd.map(|(daemon, _)| daemon),
             monitor: monitor.map(|(daemon, _)| daemon),
             oldest_request_ms: osd.map_or(0, |(_, reading)| reading.oldest_request_ms),
+            volume_wait_ms: volume_wait.as_millis() as u64,
             unreachable,
             received_ms: received_ms + ahead_ms,
             responded_ms: Timestamp::now().as_millisecond() + ahead_ms,

@@ -28,24 +28,47 @@ fn is_stuck(before: Progress, now: Progress) -> bool {
     before.iter().zip(now).any(|(before, now)| now.is_some() && *before == now)
 }
 
-/// The mount table has the device's number. A call on the file system itself could hang.
-fn read_progress(mounts: &str, image: &str) -> Option<Progress> {
-    let suffix = format!("/{DRIVER}/volumes/{image}");
-    let mut fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let fields = fields.rfind(|fields| fields.get(4).is_some_and(|point| point.ends_with(&suffix)))?;
+/// Each mounted image's last progress, and when that last moved.
+#[derive(Default)]
+pub(super) struct Waits(BTreeMap<String, (Progress, Instant)>);
 
-    // The device is gone if the volume has just been detached.
-    let read = |file: &str| std::fs::read_to_string(format!("/sys/dev/block/{}/{file}", fields[2])).ok();
+impl Waits {
+    /// Returns how long each image has been seen without progress.
+    fn update(&mut self, samples: BTreeMap<String, Progress>, now: Instant) -> BTreeMap<String, Duration> {
+        let before = std::mem::take(&mut self.0);
+
+        for (image, progress) in samples {
+            let stuck = before.get(&image).filter(|(earlier, _)| is_stuck(*earlier, progress));
+            let since = stuck.map_or(now, |(_, since)| *since);
+            self.0.insert(image, (progress, since));
+        }
+        self.0.iter().map(|(image, (_, since))| (image.clone(), now - *since)).collect()
+    }
+}
+
+/// The number of each mounted image's device. A call on the file system itself could hang.
+fn mounted_devices(mounts: &str) -> BTreeMap<&str, &str> {
+    let directory = format!("/{DRIVER}/volumes");
+    let devices = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ');
+        let device = fields.nth(2)?;
+        let (parent, image) = fields.nth(1)?.rsplit_once('/')?;
+        parent.ends_with(&directory).then_some((image, device))
+    });
+    devices.collect()
+}
+
+/// `None` if the volume has just been detached.
+fn read_progress(device: &str) -> Option<Progress> {
+    let read = |file: &str| std::fs::read_to_string(format!("/sys/dev/block/{device}/{file}")).ok();
     Some(progress(&read("stat")?, &read("inflight")?))
 }
 
 pub(crate) async fn watch_volumes(storage: Arc<NodeStorage>) -> TaskResult {
-    let mut seen = BTreeMap::new();
-
     loop {
         storage.wait_until_enabled().await?;
 
-        let stalled = tasks::report(storage.stalled_volumes(&mut seen)).unwrap_or_default();
+        let stalled = tasks::report(storage.stalled_volumes()).unwrap_or_default();
         let message = if stalled.is_empty() { None } else { Some(storage.explain_stall(&stalled).await) };
         *storage.faults.stall.lock() = message;
         tokio::time::sleep(INTERVAL).await;
@@ -53,27 +76,25 @@ pub(crate) async fn watch_volumes(storage: Arc<NodeStorage>) -> TaskResult {
 }
 
 impl NodeStorage {
-    /// `seen` has each image's last progress, and when that last moved.
-    fn stalled_volumes(&self, seen: &mut BTreeMap<String, (Progress, Instant)>) -> Result<Vec<String>> {
-        let before = std::mem::take(seen);
+    /// By image.
+    pub(super) fn volume_waits(&self) -> Result<BTreeMap<String, Duration>> {
+        let mut waits = self.faults.waits.lock();
+        let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?).into_owned();
+
+        let devices = mounted_devices(&mounts).into_iter();
+        let samples = devices.filter_map(|(image, device)| Some((image.to_owned(), read_progress(device)?)));
+        Ok(waits.update(samples.collect(), Instant::now()))
+    }
+
+    fn stalled_volumes(&self) -> Result<Vec<String>> {
         let attachments = self.attachments()?;
         if attachments.is_empty() {
             return Ok(Vec::new());
         }
 
-        let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?).into_owned();
-        let mut stalled = Vec::new();
-        for attachment in attachments {
-            let Some(now) = read_progress(&mounts, &attachment.image) else { continue };
-            let stuck = before.get(&attachment.image).filter(|(before, _)| is_stuck(*before, now));
-            let since = stuck.map_or_else(Instant::now, |(_, since)| *since);
-
-            if since.elapsed() >= STALL_MAX {
-                stalled.push(attachment.described().to_string());
-            }
-            seen.insert(attachment.image, (now, since));
-        }
-        Ok(stalled)
+        let waits = self.volume_waits()?;
+        let stalled = attachments.iter().filter(|attachment| waits.get(&attachment.image) >= Some(&STALL_MAX));
+        Ok(stalled.map(|attachment| attachment.described().to_string()).collect())
     }
 
     async fn explain_stall(&self, volumes: &[String]) -> String {
@@ -112,5 +133,29 @@ mod tests {
         ] {
             assert_eq!(is_stuck(sample(before), sample(now)), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_wait_counts_from_the_first_sample_without_progress() {
+        let start = Instant::now();
+        let mut waits = Waits::default();
+
+        for (second, writes, expected) in
+            [(0, None, 0), (2, Some(5), 0), (4, Some(5), 2), (9, Some(5), 7), (11, Some(6), 0)]
+        {
+            let samples = BTreeMap::from([("data".to_owned(), [None, writes])]);
+            let found = waits.update(samples, start + Duration::from_secs(second));
+            assert_eq!(found["data"].as_secs(), expected, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn the_last_mount_of_an_image_has_its_device() {
+        let mount =
+            |device: &str, point: &str| format!("36 35 {device} / /var/lib/kubelet/{point} rw - ext4 /dev/x rw\n");
+        let staged = format!("plugins/{DRIVER}/volumes/data");
+        let mounts = [mount("7:1", &staged), mount("7:2", &staged), mount("7:3", "pods/uid/volumes/other")].concat();
+
+        assert_eq!(mounted_devices(&mounts), BTreeMap::from([("data", "7:2")]));
     }
 }

@@ -1,6 +1,7 @@
 //! What the agent remembers between the leader's requests.
 
 use super::pending::Pending;
+use super::stalls::Waits;
 use parking_lot::Mutex;
 use skiff_storage::exclusion::Scope;
 use skiff_storage::measured::Measurement;
@@ -17,6 +18,7 @@ pub(crate) struct FaultState {
     pub(super) monitor: Pending<Option<Reading>>,
     pub(super) orders: watch::Sender<Order>,
     pub(super) avoided_monitor: watch::Sender<Option<IpAddr>>,
+    pub(super) waits: Mutex<Waits>,
     /// The message about this node's stalled volumes, if it has any.
     pub(crate) stall: Mutex<Option<String>>,
 }

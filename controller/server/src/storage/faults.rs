@@ -132,9 +132,7 @@ impl Watcher<'_> {
     async fn measure(&mut self, spec: Option<&Spec>) -> Option<Round> {
         let server = &self.leader.server;
         let excluded = self.excluded.borrow().clone();
-        // Requests that a broken path keeps from every OSD show in no measurement.
-        let has_stalled_volumes = server.storage.borrow().as_ref().is_some_and(|status| status.has_stalled_volumes);
-        let was_probed = has_stalled_volumes || self.detector.wants_probes(self.now_ms());
+        let was_probed = self.detector.wants_probes(self.now_ms());
         let mut machines = spec.map(|spec| members(server, spec)).unwrap_or_default();
         for monitor in spec.iter().flat_map(|spec| &spec.monitors) {
             self.addresses.entry(monitor.daemon.node.clone()).or_insert(monitor.address);

@@ -17,8 +17,8 @@ const DECAY: u64 = 4;
 const HUNG_MS: u64 = 5000;
 /// A slow monitor stalls no volume, so it gets this many times as long.
 const MONITOR_PATIENCE: u64 = 3;
-/// One round counts for at most this long, in case the leader was paused.
-const ROUND_MS_MAX: u64 = 1500;
+/// One round counts for at most this long, in case the leader was paused. That covers the wait for a silent machine.
+const ROUND_MS_MAX: u64 = 2200;
 /// How long a machine must work before it returns. This doubles if it fails again within [`RELAPSE_FACTOR`] times that.
 const PROBATION_MS: u64 = 20_000;
 const PROBATION_MS_MAX: u64 = 3_600_000;
@@ -169,7 +169,7 @@ impl Detector {
             && machine.osd().is_some()
             && diagnosis::fault(round, machine, Standard::Excluded).is_none();
         let history = self.histories.entry(machine.node.clone()).or_default();
-        history.well_ms = if is_well { history.well_ms + elapsed_ms.min(2 * ROUND_MS_MAX) } else { 0 };
+        history.well_ms = if is_well { history.well_ms + elapsed_ms.min(ROUND_MS_MAX) } else { 0 };
         if history.well_ms >= history.probation_ms.max(PROBATION_MS) || is_well && bug!("no_probation") {
             return Some(Decision::Readmit(Return::Recovered));
         }
@@ -231,7 +231,9 @@ fn shows_trouble(machine: &Machine) -> bool {
     let Some(measurement) = machine.measurement() else { return false };
     let is_slow = measurement.osd.iter().chain(&measurement.monitor).any(|daemon| daemon.took_ms >= TROUBLE_MS);
     let is_electing = measurement.monitor.is_some_and(|monitor| !monitor.is_serving);
-    is_slow || is_electing || measurement.oldest_request_ms >= TROUBLE_MS
+    // A request that a broken path keeps from every OSD shows only in its volume.
+    let wait_ms = measurement.oldest_request_ms.max(measurement.volume_wait_ms);
+    is_slow || is_electing || wait_ms >= TROUBLE_MS
 }
 
 /// Another machine without which the excluded one is needed. An agent that restarts leaves its daemons running.

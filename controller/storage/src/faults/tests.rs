@@ -93,6 +93,30 @@ fn the_evidence_names_at_most_one_machine() {
     }
 }
 
+#[test]
+fn any_wait_starts_the_probes() {
+    for (case, round, expected) in [
+        ("idle", healthy(), false),
+        ("a short wait", healthy().with("b", |own| own.volume_wait_ms = 100), false),
+        ("in an OSD", healthy().stalled(), true),
+        ("only in a volume", healthy().with("b", |own| own.volume_wait_ms = 2000), true),
+    ] {
+        let mut detector = Detector::default();
+        detector.next(&round);
+        assert_eq!(detector.wants_probes(round.now_ms), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_round_that_waits_for_a_silent_machine_counts_in_full() {
+    let mut detector = Detector::default();
+    detector.next(&healthy());
+
+    let mut decides = |now_ms| detector.next(&Round { now_ms, ..healthy().silent("c").stalled() }).is_some();
+    assert!(!decides(60_000), "the leader was paused");
+    assert!(decides(62_200));
+}
+
 /// The first decision of a leader that sees the same round for a minute.
 fn decision(mut round: Round, excluded: Option<Scope>) -> Option<Decision> {
     let mut detector = Detector::default();
