@@ -161,6 +161,15 @@ def has_turned_read_only(target: str) -> bool:
     return False
 
 
+def has_lost_client(source: str) -> bool:
+    """Whether the FUSE connection of an exported image has ended."""
+    try:
+        os.statvfs(source)
+    except OSError as error:
+        return error.errno in (errno.ENOTCONN, errno.ECONNABORTED)
+    return False
+
+
 def bind(source: str, target: str, options: str) -> None:
     os.makedirs(target, exist_ok=True)
     run(["mount", "-o", options, source, target])

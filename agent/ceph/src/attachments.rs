@@ -238,6 +238,11 @@ impl NodeStorage {
         if !is_checked || !self.bridge.call::<bool>("devices.has_turned_read_only", json!([attachment.root()])).await? {
             return Ok(None);
         }
+        // A killed client fails writes before it has exited. That leaves what a power cut would, and needs no check.
+        if self.bridge.call("devices.has_lost_client", json!([attachment.source])).await? {
+            return Ok(Some(Fault::ClientExited));
+        }
+
         let is_kept = attachment.users() == Users::Pods && self.has_exhausted_checks(&attachment.image);
         self.report_read_only(&attachment.described(), !is_kept);
         Ok((!is_kept).then_some(Fault::ReadOnly))

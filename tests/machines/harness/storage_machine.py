@@ -111,20 +111,25 @@ class StorageMachine(Machine):
         self._freeze(True)
         self.bench.run("ip", "link", "set", self.name, "nomaster", check=False)
 
+    def _own_mounts(self):
+        return _mounts(self.pid) - self._inherited_mounts - _mounts("self")
+
+    def abort_fuse_connections(self):
+        connections = [number.split(":")[1] for number, kind in self._own_mounts() if kind.split(".")[0] == "fuse"]
+        if connections:
+            abort = 'cd /sys/fs/fuse; mount -t fusectl none connections; for n; do echo 1 >"connections/$n/abort"; done'
+            run("unshare", "--mount", "sh", "-c", abort, "sh", *connections)
+
     def power_off(self):
         if self.pid is None:
             return
 
         self.unplug()
-        mounts = _mounts(self.pid) - self._inherited_mounts - _mounts("self")
         attached = _loop_devices()
-        loops = {attached[number] for number, _ in mounts if number in attached}
+        loops = {attached[number] for number, _ in self._own_mounts() if number in attached}
 
         # A FUSE server that exits as the last user of a file system on its own export would wait for itself.
-        connections = [number.split(":")[1] for number, kind in mounts if kind.split(".")[0] == "fuse"]
-        if connections:
-            abort = 'cd /sys/fs/fuse; mount -t fusectl none connections; for n; do echo 1 >"connections/$n/abort"; done'
-            run("unshare", "--mount", "sh", "-c", abort, "sh", *connections)
+        self.abort_fuse_connections()
         super().power_off()
 
         def remaining():

@@ -3,13 +3,14 @@
 import fcntl
 import json
 import os
+import signal
 import struct
 
 import pytest
 
 from harness.bench import wait_until
 from harness.storage import StorageCluster, claim
-from storage.test_storage import Writer, events
+from storage.test_storage import Writer, daemons, events
 from volumes.test_volumes import listed, rejected
 
 pytestmark = pytest.mark.long
@@ -135,6 +136,19 @@ def test_a_volume_that_turns_read_only_is_repaired_after_a_copy(cluster):
     assert copy["reason"] == "before repair"
     cluster.skiff("volume", "undelete", "bitmap", "--id", copy["id"], "--name=former")
     assert wait_for_file(Writer(cluster, "former")) == "bitmap"
+
+
+def test_a_volume_whose_client_is_slow_to_exit_needs_no_repair(cluster):
+    """The watchdog of a client ends its FUSE connection, and then kills it."""
+    writer = writer_with_file(cluster, "aborted")
+    (client,) = daemons(cluster, "qemu-storage-daemon")
+
+    os.kill(client, signal.SIGSTOP)
+    cluster[writer.pod()["spec"]["nodeName"]].abort_fuse_connections()
+
+    assert "no longer attached" in wait_until("the pod restarts", lambda: writer.events("VolumeLost"))
+    assert wait_for_file(writer) == "aborted"
+    assert not listed(cluster, "aborted", "--trash")
 
 
 def test_a_file_system_that_keeps_failing_causes_no_restart_loop(cluster):
