@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import struct
 import threading
 from pathlib import Path
@@ -124,3 +125,5 @@ class FaultyMachine(DiskMachine):
             finally:
                 file.seek(0)
                 file.write(bytes(8))
+                # A later power cut would otherwise bring the wrong clock back.
+                os.fsync(file.fileno())
