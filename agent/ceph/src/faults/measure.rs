@@ -65,7 +65,7 @@ impl NodeStorage {
             unreachable_peers(&request),
         );
 
-        let volume_wait = self.volume_waits()?.into_values().max().unwrap_or_default();
+        let volume_wait = self.faults.waits.lock().sample()?.into_values().max().unwrap_or_default();
         let ahead_ms = monitor.map_or(0, |(_, reading)| reading.ahead_ms);
         let measurement = Measurement {
             address: Some(self.address),

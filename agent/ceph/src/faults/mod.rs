@@ -10,6 +10,7 @@ mod path;
 mod pending;
 mod stalls;
 mod state;
+mod waits;
 
 pub(crate) use avoidance::avoid_monitors;
 pub(crate) use exclusion::follow_orders;

@@ -1,7 +1,7 @@
 //! What the agent remembers between the leader's requests.
 
 use super::pending::Pending;
-use super::stalls::Waits;
+use super::waits::Waits;
 use parking_lot::Mutex;
 use skiff_storage::exclusion::Scope;
 use skiff_storage::measured::Measurement;
