@@ -28,6 +28,8 @@ FAULT_SECONDS = 23
 NAMED_SECONDS = 45
 ALERT_SECONDS = 60
 CLEARED_SECONDS = 30
+# A storage machine that was taken out must work for 20 s, or twice that after a relapse, and then catches up.
+STORAGE_CLEARED_SECONDS = 90
 # Longer than a server holds an incident before it sends an alert.
 QUIET_SECONDS = 30
 # The share of the faults that last until their alert.
@@ -157,7 +159,8 @@ class Soak:
     def settle(self, name):
         """A repair is complete when the clients are served. Returns the time that the list then takes to clear."""
         served = self.clients.wait_until_served()
-        cleared = self.poll(lambda: not self.observer.remaining(served), served, CLEARED_SECONDS)
+        limit = STORAGE_CLEARED_SECONDS if isinstance(self.scene, StorageScene) else CLEARED_SECONDS
+        cleared = self.poll(lambda: not self.observer.remaining(served), served, limit)
         if cleared is None:
             self.violations.append(f"{name}: not cleared: {set(self.observer.remaining(served))}")
             wait_until("the list clears", lambda: not self.observer.remaining(served), 400, 1)
