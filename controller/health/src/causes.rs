@@ -48,11 +48,12 @@ pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
     problems
 }
 
-/// An outage outlasts its cause while pods restart, and stays part of that incident for a short time.
+/// An outage outlasts its cause while pods restart or a copy catches up, and stays part of that incident for a short
+/// time.
 fn keep_cause(problem: &mut Problem, findings: &mut Findings<'_>) {
-    use Kind::{SiteDegraded, SiteDown, TaskFailing, WorkloadDegraded, WorkloadDown};
+    use Kind::{SiteDegraded, SiteDown, StorageDegraded, TaskFailing, WorkloadDegraded, WorkloadDown};
 
-    if !matches!(problem.kind, WorkloadDown | WorkloadDegraded | SiteDown | SiteDegraded | TaskFailing) {
+    if ![WorkloadDown, WorkloadDegraded, SiteDown, SiteDegraded, StorageDegraded, TaskFailing].contains(&problem.kind) {
         return;
     }
 

@@ -2,6 +2,7 @@
 
 mod paths;
 mod sites;
+mod storage;
 
 use crate::observations::{Contact, Node, Observations, Role, Server};
 use crate::{Memory, evaluate};
