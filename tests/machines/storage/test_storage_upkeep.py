@@ -234,7 +234,7 @@ def test_an_accelerated_year_leaves_everything_flat(bench):
         cluster.ceph("python3", "-c", script, str(BACKUPS // 4), str(ATTACHES // 4), timeout=3600)
         seconds = time.monotonic() - started
         quarters.append(measure_at_rest(cluster))
-        print(f"after {seconds:.0f} s: {quarters[-1]}")
+        print(f"after {seconds:.0f} s: {quarters[-1]}", flush=True)
 
     # Caches and logs fill during the first half.
     half, year = quarters[1], quarters[3]

@@ -6,6 +6,7 @@ the blocklist is a second.
 
 import json
 import random
+import re
 import socket
 import sys
 import time
@@ -17,20 +18,36 @@ import rbd
 
 VOLUMES = 20
 VOLUME_BYTES = 8 << 20
+ATTEMPTS = 5
+TIMED_OUT = re.compile("timed out|errno 110|do not respond", re.IGNORECASE)
 
 
-def call(operation, *arguments):
+def send(operation, arguments):
     with socket.socket(socket.AF_UNIX) as bridge:
         bridge.connect("/run/storage/bridge.sock")
         bridge.sendall(json.dumps({"op": operation, "arguments": arguments}).encode() + b"\n")
-        response = json.load(bridge.makefile())
+        return json.load(bridge.makefile())
+
+
+def call(operation, *arguments):
+    """This load saturates Ceph, so a call may time out. The agent repeats such a call too."""
+    for _ in range(ATTEMPTS):
+        response = send(operation, arguments)
+        if not TIMED_OUT.search(str(response.get("error"))):
+            break
+
     assert "error" not in response, (operation, response)
     return response["result"]
 
 
 def record_writer(image):
-    version, _ = call("pool.read", f"skiff.writer.{image}") or (None, None)
-    assert call("pool.write", f"skiff.writer.{image}", version, "{}")
+    """A write that timed out may have been applied, which makes the version outdated."""
+    for _ in range(ATTEMPTS):
+        version, _ = call("pool.read", f"skiff.writer.{image}") or (None, None)
+        if call("pool.write", f"skiff.writer.{image}", version, "{}"):
+            return
+
+    raise AssertionError(f"the writer of {image} keeps changing")
 
 
 def fence():
