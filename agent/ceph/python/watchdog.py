@@ -17,7 +17,8 @@ POLL_SECONDS = 0.5
 SCAN_SECONDS = 2
 # Stopping a daemon loses nothing, and may release the client, so it comes first.
 DAEMON_STUCK_SECONDS = 2
-CLIENT_STUCK_SECONDS = 10
+# The deadlock stops the agent too, so a longer wait would cost the pods their lease, and save none of them.
+CLIENT_STUCK_SECONDS = 4
 CONNECTIONS = "/dev/shm/connections"
 
 
