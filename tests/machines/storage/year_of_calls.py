@@ -19,7 +19,9 @@ import rbd
 VOLUMES = 20
 VOLUME_BYTES = 8 << 20
 ATTEMPTS = 5
-TIMED_OUT = re.compile("timed out|errno 110|do not respond", re.IGNORECASE)
+RETRY_SECONDS = 10
+# A call that timed out leaves its image busy for 30 s.
+TEMPORARY = re.compile("timed out|do not respond|is busy")
 
 
 def send(operation, arguments):
@@ -33,8 +35,9 @@ def call(operation, *arguments):
     """This load saturates Ceph, so a call may time out. The agent repeats such a call too."""
     for _ in range(ATTEMPTS):
         response = send(operation, arguments)
-        if not TIMED_OUT.search(str(response.get("error"))):
+        if not TEMPORARY.search(str(response.get("error"))):
             break
+        time.sleep(RETRY_SECONDS)
 
     assert "error" not in response, (operation, response)
     return response["result"]
