@@ -2,12 +2,14 @@
 
 import json
 import re
+import subprocess
+from signal import SIGINT
 
 import pytest
 
 from deploys.test_compose_lifecycle import IDLE, SERVE, Project, service
 from deploys.test_compose_sites import as_tenant
-from harness.bench import IMAGE, Cluster, http_get, network_of, wait_until
+from harness.bench import BINARY, ENVIRONMENT, IMAGE, Cluster, http_get, network_of, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -96,3 +98,25 @@ def test_kill_and_rm_end_only_what_docker_would(bench):
 
     project("up")
     wait_for_log("start hup start term start start")
+
+
+def test_an_interrupted_kill_leaves_the_restart_policy(bench):
+    cluster = Cluster(bench, agents=0)
+    script = "trap : TERM; trap exit USR1; while :; do sleep 9999 & wait; done"
+    project = Project(cluster, "shop", {"app": service(script, restart="always")}, bench)
+    project("up")
+
+    def pod():
+        return cluster.get("/api/v1/namespaces/shop/pods")["items"][0]
+
+    before = pod()["metadata"]["annotations"]
+    command = ("env", "--default-signal=INT", "-C", project.dir, BINARY, "compose", "kill", "--signal=TERM")
+    environment = ENVIRONMENT | {"KUBECONFIG": str(cluster.kubeconfig)}
+    with network_of(bench.pid), subprocess.Popen(command, env=environment) as kill:
+        wait_until("the policy is held", lambda: pod()["metadata"]["annotations"] != before)
+        kill.send_signal(SIGINT)
+
+    assert kill.returncode == 130
+    assert pod()["metadata"]["annotations"] == before
+    project("kill", "--signal=USR1")
+    wait_until("it restarts", lambda: pod()["status"]["containerStatuses"][0]["restartCount"])

@@ -5,19 +5,21 @@ use super::containers::{self, Container};
 use super::lifecycle::{self, StopArgs};
 use super::objects::Objects;
 use super::state::{POLL_INTERVAL, WaitArgs};
-use crate::commands::shared::is_missing;
+use crate::commands::shared::{hung_up, interrupted, is_missing};
 use crate::polling::Poller;
 use skiff_json::{Value, json};
 use skiff_pods::BuiltIn;
 use skiff_types::compose::RESTART;
 use skiff_types::meta;
 use std::collections::BTreeSet;
+use std::process::ExitCode;
 use std::time::Duration;
 
 /// The signals that request an exit, which the program may decline.
 const EXIT_SIGNALS: [i32; 3] = [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT];
 /// A container that exits later than this after one of them follows its restart policy.
 const EXIT_TIME: Duration = Duration::from_secs(5);
+const INTERRUPTED: u8 = 130;
 
 /// Stop services at once, or send their containers another signal
 #[derive(clap::Args, Debug)]
@@ -38,21 +40,44 @@ fn parse_signal(text: &str) -> Result<i32, &'static str> {
     skiff_runtime::signal_number(text).ok_or("expected a signal such as SIGHUP, TERM or 9")
 }
 
-pub async fn run(objects: &Objects, args: KillArgs) -> anyhow::Result<()> {
-    let KillArgs { services, signal, waiting, .. } = args;
-    let mut running = containers::list(objects, &services).await?;
+pub async fn run(objects: &Objects, args: KillArgs) -> anyhow::Result<ExitCode> {
+    let mut running = containers::list(objects, &args.services).await?;
     running.retain(Container::is_running);
     if running.is_empty() {
         eprintln!("no container to kill");
     }
 
-    let may_end = signal == libc::SIGKILL || EXIT_SIGNALS.contains(&signal);
-    if may_end {
-        set_restart_policies(objects, &running, true).await?;
+    if args.signal != libc::SIGKILL && !EXIT_SIGNALS.contains(&args.signal) {
+        built_in::ensure_none(&send(objects, &running, &args).await)?;
+        return Ok(ExitCode::SUCCESS);
     }
 
+    // From here on, an interrupt waits until the restart policies are reverted.
+    let interrupt = interrupted()?;
+    let hangup = hung_up()?;
+    let ended = async {
+        set_restart_policies(objects, &running, true).await?;
+        tokio::select! {
+            ended = end(objects, &running, args) => ended.map(|()| ExitCode::SUCCESS),
+            () = interrupt => Ok(ExitCode::from(INTERRUPTED)),
+            () = hangup => Ok(ExitCode::from(INTERRUPTED)),
+        }
+    };
+    let ended = ended.await;
+
+    let reverted = set_restart_policies(objects, &running, false).await;
+    match (ended, reverted) {
+        (Err(error), Err(also)) => Err(anyhow::anyhow!("{error:#}; and {also:#}")),
+        (ended, reverted) => reverted.and(ended),
+    }
+}
+
+/// Returns an error for each container that the signal has not reached.
+async fn send(objects: &Objects, running: &[Container], args: &KillArgs) -> Vec<anyhow::Error> {
+    let KillArgs { signal, waiting, .. } = args;
+    let results = built_in::run_all::<Value>(objects, running, BuiltIn::Signal(*signal)).await;
+
     let mut errors = Vec::new();
-    let results = built_in::run_all::<Value>(objects, &running, BuiltIn::Signal(signal)).await;
     for (container, result) in running.iter().zip(results) {
         match result {
             Ok(Some(_)) if !waiting.progress.quiet => eprintln!("sent signal {signal} to {}", container.name()),
@@ -60,28 +85,28 @@ pub async fn run(objects: &Objects, args: KillArgs) -> anyhow::Result<()> {
             Err(error) => errors.push(error),
         }
     }
+    errors
+}
 
-    let stopped = async {
-        if signal == libc::SIGKILL {
-            // This also ends a container that waits for its restart, or that the signal has not reached.
-            for error in errors.drain(..) {
-                eprintln!("warning: stopping it instead: {error:#}");
-            }
-            return lifecycle::stop(objects, &StopArgs { services, timeout: Some(0), waiting }).await;
+/// Sends a signal that may end containers, and stops the services that it ends.
+async fn end(objects: &Objects, running: &[Container], args: KillArgs) -> anyhow::Result<()> {
+    let mut errors = send(objects, running, &args).await;
+    let KillArgs { services, signal, waiting, .. } = args;
+
+    if signal == libc::SIGKILL {
+        // This also ends a container that waits for its restart, or that the signal has not reached.
+        for error in errors {
+            eprintln!("warning: stopping it instead: {error:#}");
         }
-
-        let ended = if may_end { ended_services(objects, &running).await? } else { Vec::new() };
-        if ended.is_empty() {
-            return Ok(());
-        }
-        lifecycle::stop(objects, &StopArgs { services: ended, timeout: None, waiting }).await
-    };
-    let stopped = stopped.await;
-    errors.extend(stopped.err());
-
-    if may_end {
-        errors.extend(set_restart_policies(objects, &running, false).await.err());
+        return lifecycle::stop(objects, &StopArgs { services, timeout: Some(0), waiting }).await;
     }
+
+    let stopped = match ended_services(objects, running).await {
+        Ok(services) if services.is_empty() => Ok(()),
+        Ok(services) => lifecycle::stop(objects, &StopArgs { services, timeout: None, waiting }).await,
+        Err(error) => Err(error),
+    };
+    errors.extend(stopped.err());
     built_in::ensure_none(&errors)
 }
 

@@ -135,7 +135,7 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
             refresh::copies(&objects, &project, &args.services, args.waiting, "restart").await;
             lifecycle::restart(&objects, &args).await?;
         }
-        Command::Kill(args) => kill::run(&connect_to_stop(&project, &args.services).await?, args).await?,
+        Command::Kill(args) => return kill::run(&connect_to_stop(&project, &args.services).await?, args).await,
         Command::Rm(args) => {
             let objects = &project.connect_for(&args.services).await?;
             then_unlock(objects, rm::run(objects, &project, args)).await?;
