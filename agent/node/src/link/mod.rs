@@ -7,6 +7,7 @@
 mod calls;
 mod credentials;
 mod failures;
+pub mod faulty;
 mod gateway;
 mod halt;
 mod heartbeat;

@@ -193,7 +193,9 @@ impl Link {
         self.inner.outbox.lock().observe(&tables.desired, &update.objects);
         let is_ready = self.inner.state.lock().is_ready();
         let needs_correction = is_status_stale(&tables, self.inner.machine.name(), is_ready, &update.objects);
-        self.inner.tables.send_replace(Arc::new(tables));
+        let tables = Arc::new(tables);
+        let before = self.inner.tables.send_replace(tables.clone());
+        self.leave_faulty_server(&before, &tables, &update.objects);
         if needs_correction || self.inner.outbox.lock().has_overwritten() {
             self.inner.corrections.lock().schedule(Instant::now());
         }

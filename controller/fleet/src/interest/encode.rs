@@ -14,6 +14,7 @@ use skiff_routing::restrictions::Restriction;
 use skiff_types::cut_off;
 use skiff_types::keys::WIREGUARD_KEY;
 use skiff_types::node_labels::CONTROL_PLANE;
+use skiff_view::claims::{STORAGE_EXCLUDED, is_excluded_from_storage};
 use skiff_view::{Identity, Key, Resource, without_metadata_fields};
 use std::sync::Arc;
 
@@ -100,6 +101,10 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let report = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(TUNNELS));
     if let Some(report) = report.filter(|report| report.len() <= tunnels::BYTES_MAX) {
         summary["metadata"]["annotations"][TUNNELS] = json!(report);
+    }
+    // Peers use neither the server nor the layers of such a machine.
+    if is_excluded_from_storage(node) {
+        summary["metadata"]["annotations"][STORAGE_EXCLUDED] = json!("true");
     }
     // Its neighbours reach such a server at its internal address.
     let is_server = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));

@@ -3,6 +3,7 @@
 
 use super::{HANDSHAKE_TIMEOUT, YES, ticket};
 use crate::link::Link;
+use crate::link::faulty::is_faulty;
 use anyhow::ensure;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -62,7 +63,8 @@ impl LayerClient {
         let mut backoffs = self.backoffs();
         backoffs.retain(|_, until| *until > Instant::now());
 
-        let mut peers: Vec<_> = tables.nodes.values().filter_map(|node| name_and_address(node)).collect();
+        let working = tables.nodes.values().filter(|node| !is_faulty(node));
+        let mut peers: Vec<_> = working.filter_map(|node| name_and_address(node)).collect();
         peers.retain(|(name, _)| *name != self.node && !backoffs.contains_key(name));
         peers.sort_by_cached_key(|_| rand::random::<u32>());
         peers.truncate(PEERS_QUERIED_MAX);
