@@ -418,17 +418,23 @@ impl Link {
     pub async fn token(&self, mut request: pb::TokenRequest) -> Result<String, String> {
         let id = self.inner.next_token.fetch_add(1, Ordering::Relaxed);
         request.id = id;
-        let (response, token) = oneshot::channel();
-        self.inner.tokens.lock().insert(id, response);
 
-        self.enqueue(Up::Token(request));
-        let result = tokio::time::timeout(Duration::from_secs(10), token).await;
+        let exchange = async {
+            loop {
+                let (response, token) = oneshot::channel();
+                self.inner.tokens.lock().insert(id, response);
+                self.enqueue(Up::Token(request.clone()));
+
+                // The end of a session drops the sender, and the next server gets the request.
+                if let Ok(result) = token.await {
+                    return result;
+                }
+            }
+        };
+        let result = tokio::time::timeout(Duration::from_secs(10), exchange).await;
         self.inner.tokens.lock().remove(&id);
 
-        match result {
-            Ok(Ok(result)) => result,
-            _ => Err("no server issued a token within 10 s".into()),
-        }
+        result.unwrap_or_else(|_| Err("no server issued a token within 10 s".into()))
     }
 
     /// Sends resource usage to every server.

@@ -50,7 +50,9 @@ impl Link {
                 result = self.session(addr) => result,
                 changed = fresher.changed() => changed.map(|()| fresher.mark_changed()).map_err(Into::into),
             };
-            self.inner.has_session.store(false, Ordering::Relaxed);
+            if self.inner.has_session.swap(false, Ordering::Relaxed) {
+                self.inner.tokens.lock().clear();
+            }
 
             match result {
                 Ok(()) => tracing::debug!(addr, "session closed"),
