@@ -37,21 +37,21 @@ pub async fn keep_osd_down(server: &ServerState, mut excluded: watch::Receiver<O
     }
 }
 
-/// Has every node avoid the monitor of the excluded machine.
+/// Has every node avoid the monitor on the node `avoided`.
 pub async fn keep_clients_away(
     server: &ServerState,
     client: &Client,
-    mut excluded: watch::Receiver<Option<Exclusion>>,
+    mut avoided: watch::Receiver<Option<String>>,
 ) -> TaskResult {
     loop {
-        let current = excluded.wait_for(Option::is_some).await?.clone();
-        let Some(Exclusion { node, .. }) = &current else { continue };
+        let current = avoided.wait_for(Option::is_some).await?.clone();
+        let Some(node) = &current else { continue };
         let monitors = stored::load(client).await?.map(|(spec, _)| spec.monitors).unwrap_or_default();
         let address = monitors.iter().find(|monitor| monitor.daemon.node == *node).map(|monitor| monitor.address);
 
-        while excluded.borrow_and_update().as_ref().is_some_and(|excluded| excluded.node == *node) {
+        while *avoided.borrow_and_update() == current {
             send_to_all(server, address).await;
-            timeout(AVOID_INTERVAL, excluded.changed()).await.unwrap_or(Ok(()))?;
+            timeout(AVOID_INTERVAL, avoided.changed()).await.unwrap_or(Ok(()))?;
         }
         send_to_all(server, None).await;
     }

@@ -36,10 +36,12 @@ pub async fn run(leader: Leader) -> TaskResult {
     let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
     let client = client.fenced(leader.leading.term);
     let excluded = watch::Sender::new(exclusions::current(&leader.leading.view.read()));
+    let avoided = watch::Sender::new(excluded.borrow().as_ref().map(|excluded| excluded.node.clone()));
     let mut watcher = Watcher {
         leader: &leader,
         client: client.clone(),
         excluded: &excluded,
+        avoided: &avoided,
         detector: Detector::default(),
         began: Instant::now(),
         spec: None,
@@ -61,7 +63,7 @@ pub async fn run(leader: Leader) -> TaskResult {
     tokio::select! {
         ended = rounds => ended,
         ended = keep_osd_down(&leader.server, excluded.subscribe()) => ended,
-        ended = keep_clients_away(&leader.server, &client, excluded.subscribe()) => ended,
+        ended = keep_clients_away(&leader.server, &client, avoided.subscribe()) => ended,
     }
 }
 
@@ -69,6 +71,8 @@ struct Watcher<'l> {
     leader: &'l Leader,
     client: Client,
     excluded: &'l watch::Sender<Option<Exclusion>>,
+    /// The node whose monitor no client may use.
+    avoided: &'l watch::Sender<Option<String>>,
     detector: Detector,
     began: Instant,
     /// With its resourceVersion.
@@ -81,7 +85,10 @@ impl Watcher<'_> {
     /// Returns the time between its start and that of the next.
     async fn round(&mut self) -> Result<Duration> {
         let spec = self.running_spec().await?;
-        let Some(round) = self.measure(spec.as_ref()).await else { return Ok(INTERVAL) };
+        let Some(round) = self.measure(spec.as_ref()).await else {
+            self.avoid(self.excluded.borrow().as_ref().map(|excluded| excluded.node.as_str()));
+            return Ok(INTERVAL);
+        };
 
         let decision = self.detector.next(&round);
         let next = match &decision {
@@ -89,6 +96,10 @@ impl Watcher<'_> {
             Some(Decision::Readmit(_)) => None,
             None => round.excluded.clone(),
         };
+
+        let faulty = next.as_ref().map(|excluded| excluded.node.as_str());
+        self.avoid(faulty.or_else(|| self.detector.lost_monitor(&round)));
+
         let Some(decision) = decision else {
             if spec.is_some() {
                 self.store().await?;
@@ -101,6 +112,13 @@ impl Watcher<'_> {
         let (stored, ()) = tokio::join!(self.store(), self.step_down_if_excluded());
         exclusions::announce(self.leader, &self.client, &decision, round.excluded.as_ref()).await;
         stored.map(|()| Duration::ZERO)
+    }
+
+    fn avoid(&self, node: Option<&str>) {
+        let is_changed = self.avoided.borrow().as_deref() != node;
+        if is_changed {
+            self.avoided.send_replace(node.map(str::to_owned));
+        }
     }
 
     async fn store(&self) -> Result<()> {

@@ -58,6 +58,8 @@ pub struct Detector {
     probe_until_ms: u64,
     /// The machines whose copy may lag. `None` until all data has been seen with three copies.
     lagging: Option<BTreeSet<String>>,
+    /// The machines that the probes did not reach, and that have not reported since.
+    lost: BTreeSet<String>,
     /// By node.
     histories: BTreeMap<String, History>,
 }
@@ -77,14 +79,25 @@ impl Detector {
         now_ms < self.probe_until_ms
     }
 
+    /// The lost machine whose monitor the nodes must avoid, if the other monitors can do without it. A hung disk may have
+    /// stopped only its agent and its OSD, and its monitor would then accept clients and never respond.
+    pub fn lost_monitor<'r>(&self, round: &'r Round) -> Option<&'r str> {
+        let lost = round.machines.iter().find(|machine| machine.has_monitor && self.lost.contains(&machine.node))?;
+        let working = round.others(lost).filter(|other| other.monitor().is_some());
+        (working.count() >= 2).then_some(&lost.node)
+    }
+
     pub fn next(&mut self, round: &Round) -> Option<Decision> {
         let last_round_ms = self.last_round_ms.replace(round.now_ms).unwrap_or(round.now_ms);
         let elapsed_ms = round.now_ms.saturating_sub(last_round_ms);
         self.note_lagging(round);
+        self.note_lost(round);
 
         let faults = self.confirm(round, elapsed_ms.min(ROUND_MS_MAX));
         let is_suspected = self.histories.values().any(|history| history.faulty_ms > 0);
-        if is_suspected || round.excluded.is_some() || round.machines.iter().any(shows_trouble) {
+        let is_unexplained = |machine: &Machine| machine.report.is_none() && !self.lost.contains(&machine.node);
+        let has_trouble = round.machines.iter().any(|machine| shows_trouble(machine) || is_unexplained(machine));
+        if is_suspected || round.excluded.is_some() || has_trouble {
             self.probe_until_ms = round.now_ms + PROBE_MS;
         }
 
@@ -107,6 +120,14 @@ impl Detector {
             Some(lagging) => lagging.append(&mut missing),
             None => {}
         }
+    }
+
+    fn note_lost(&mut self, round: &Round) {
+        let is_lost = |machine: &&Machine| match round.was_probed {
+            true => round.is_lost(machine),
+            false => machine.report.is_none() && self.lost.contains(&machine.node),
+        };
+        self.lost = round.machines.iter().filter(is_lost).map(|machine| machine.node.clone()).collect();
     }
 
     /// Returns the faults that have lasted long enough.
