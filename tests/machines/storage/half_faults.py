@@ -19,14 +19,20 @@ def hung_disk(victim, _other, _random):
 
 
 @contextlib.contextmanager
-def hung_disk_and_agent(victim, _other, _random):
-    (agent,) = (pid for pid, words in victim.processes().items() if words[1:2] == ["agent"])
-    os.kill(agent, signal.SIGSTOP)
+def stopped(machine, word):
+    """Stops the process whose command has this as its first or second word."""
+    (pid,) = (pid for pid, words in machine.processes().items() if word in words[:2])
+    os.kill(pid, signal.SIGSTOP)
     try:
-        with victim.paused(), victim.disk_hung():
-            yield [victim], "does not respond"
+        yield
     finally:
-        os.kill(agent, signal.SIGCONT)
+        os.kill(pid, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def hung_disk_and_agent(victim, _other, _random):
+    with stopped(victim, "agent"), victim.paused(), victim.disk_hung():
+        yield [victim], "does not respond"
 
 
 @contextlib.contextmanager
@@ -61,6 +67,14 @@ def excluded(cluster, server=None):
     """The names of the machines that Skiff has taken out."""
     nodes = [node["metadata"] for node in cluster.get("/api/v1/nodes", server)["items"]]
     return [node["name"] for node in nodes if "skiff.dev/storage-fault" in node.get("annotations", {})]
+
+
+def looks_lost(cluster, machine, witness):
+    """Whether its OSD is down although Skiff has not taken it out. A hung disk stops an OSD whose code is not cached."""
+    problems = cluster.get("/skiff/health", witness)["problems"]
+    is_named = any(problem["subject"]["name"] == machine.name for problem in problems)
+    is_down = any("2 of 3 copies" in problem["summary"] for problem in problems)
+    return is_named and is_down and not excluded(cluster, witness)
 
 
 def wait_for_exclusion(cluster, suspects, cause):

@@ -233,8 +233,12 @@ def half_working(fault):
     def run(scenario):
         cluster = scenario.cluster
         with fault(*scenario.random.sample(cluster.machines, 2), scenario.random) as (suspects, cause):
-            name = half_faults.wait_for_exclusion(cluster, suspects, cause)
             witness = next(server for server in cluster.servers if server not in suspects)
+            if fault is half_faults.hung_disk_and_agent and turns_out_lost(cluster, suspects[0], witness):
+                wait_for_moves(scenario, suspects[0])
+                return f"{suspects[0].name}, which looked lost"
+
+            name = half_faults.wait_for_exclusion(cluster, suspects, cause)
             if fault is half_faults.wrong_clock:
                 scenario.attach_spare_volume()
             else:
@@ -246,6 +250,31 @@ def half_working(fault):
     return run
 
 
+def turns_out_lost(cluster, machine, witness):
+    def is_decided():
+        return half_faults.excluded(cluster, witness) or half_faults.looks_lost(cluster, machine, witness)
+
+    wait_until(f"{machine.name} is out or lost", is_decided, 60)
+    return not half_faults.excluded(cluster, witness)
+
+
+def hung_disk_that_looks_lost(scenario):
+    """Of the writer's machine, only the monitor still accepts connections."""
+    machine = scenario.any_database().machine()
+    with half_faults.stopped(machine, "ceph-osd"), half_faults.hung_disk_and_agent(machine, None, None):
+        wait_for_moves(scenario, machine)
+    return machine.name
+
+
+def wait_for_moves(scenario, machine):
+    cluster = scenario.cluster
+    witness = next(server for server in cluster.servers if server is not machine)
+    wait_until(
+        f"the databases have left {machine.name}", lambda: machine.name not in nodes_of_pods(cluster, witness), 60
+    )
+    scenario.wait_for_commits()
+
+
 def nodes_of_pods(cluster, server):
     return {pod["spec"].get("nodeName") for pod in cluster.get("/api/v1/namespaces/default/pods", server)["items"]}
 
@@ -254,6 +283,7 @@ def nodes_of_pods(cluster, server):
 UNBOUNDED = [power_cut_of_all, fault_during_rebuild, full_volume]
 FAULTS = [
     *map(half_working, half_faults.FAULTS),
+    hung_disk_that_looks_lost,
     busy_cluster,
     *[power_cut] * 3,
     quick_reboot,
