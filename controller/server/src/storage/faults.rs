@@ -98,7 +98,7 @@ impl Watcher<'_> {
         };
 
         let faulty = next.as_ref().map(|excluded| excluded.node.as_str());
-        self.avoid(faulty.or_else(|| self.detector.lost_monitor(&round)));
+        self.avoid(faulty.or_else(|| self.detector.silent_monitor(&round)));
 
         let Some(decision) = decision else {
             if spec.is_some() {

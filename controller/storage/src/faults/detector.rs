@@ -25,6 +25,8 @@ const PROBATION_MS_MAX: u64 = 3_600_000;
 const RELAPSE_FACTOR: u64 = 4;
 /// Only monitors need exact clocks. An OSD with a larger skew renews its keys too late.
 const OSD_SKEW_MS: u64 = 600_000;
+/// A machine's monitor is avoided after this many rounds without its report.
+const SILENT_ROUNDS: u32 = 2;
 
 #[derive(Debug, PartialEq)]
 pub enum Decision {
@@ -58,8 +60,6 @@ pub struct Detector {
     probe_until_ms: u64,
     /// The machines whose copy may lag. `None` until all data has been seen with three copies.
     lagging: Option<BTreeSet<String>>,
-    /// The machines that the probes did not reach, and that have not reported since.
-    lost: BTreeSet<String>,
     /// By node.
     histories: BTreeMap<String, History>,
 }
@@ -67,6 +67,8 @@ pub struct Detector {
 #[derive(Default)]
 struct History {
     faulty_ms: u64,
+    /// Since its last report.
+    silent_rounds: u32,
     /// While it is out.
     well_ms: u64,
     probation_ms: u64,
@@ -79,25 +81,25 @@ impl Detector {
         now_ms < self.probe_until_ms
     }
 
-    /// The lost machine whose monitor the nodes must avoid, if the other monitors can do without it. A hung disk may have
-    /// stopped only its agent and its OSD, and its monitor would then accept clients and never respond.
-    pub fn lost_monitor<'r>(&self, round: &'r Round) -> Option<&'r str> {
-        let lost = round.machines.iter().find(|machine| machine.has_monitor && self.lost.contains(&machine.node))?;
-        let working = round.others(lost).filter(|other| other.monitor().is_some());
-        (working.count() >= 2).then_some(&lost.node)
+    /// The silent machine whose monitor the nodes must avoid, if the other monitors can do without it. A hung disk may
+    /// have stopped its agent and its OSD, and its monitor would then accept clients and never respond.
+    pub fn silent_monitor<'r>(&self, round: &'r Round) -> Option<&'r str> {
+        let silent_rounds = |node: &str| self.histories.get(node).map_or(0, |history| history.silent_rounds);
+        let is_silent = |machine: &&Machine| machine.has_monitor && silent_rounds(&machine.node) >= SILENT_ROUNDS;
+        let silent = round.machines.iter().find(is_silent)?;
+
+        let running = round.others(silent).filter(|other| other.monitor().is_some());
+        (running.count() >= 2).then_some(&silent.node)
     }
 
     pub fn next(&mut self, round: &Round) -> Option<Decision> {
         let last_round_ms = self.last_round_ms.replace(round.now_ms).unwrap_or(round.now_ms);
         let elapsed_ms = round.now_ms.saturating_sub(last_round_ms);
         self.note_lagging(round);
-        self.note_lost(round);
 
         let faults = self.confirm(round, elapsed_ms.min(ROUND_MS_MAX));
         let is_suspected = self.histories.values().any(|history| history.faulty_ms > 0);
-        let is_unexplained = |machine: &Machine| machine.report.is_none() && !self.lost.contains(&machine.node);
-        let has_trouble = round.machines.iter().any(|machine| shows_trouble(machine) || is_unexplained(machine));
-        if is_suspected || round.excluded.is_some() || has_trouble {
+        if is_suspected || round.excluded.is_some() || round.machines.iter().any(shows_trouble) {
             self.probe_until_ms = round.now_ms + PROBE_MS;
         }
 
@@ -122,14 +124,6 @@ impl Detector {
         }
     }
 
-    fn note_lost(&mut self, round: &Round) {
-        let is_lost = |machine: &&Machine| match round.was_probed {
-            true => round.is_lost(machine),
-            false => machine.report.is_none() && self.lost.contains(&machine.node),
-        };
-        self.lost = round.machines.iter().filter(is_lost).map(|machine| machine.node.clone()).collect();
-    }
-
     /// Returns the faults that have lasted long enough.
     fn confirm(&mut self, round: &Round, elapsed_ms: u64) -> Vec<Exclusion> {
         self.histories.retain(|node, _| round.machines.iter().any(|machine| machine.node == *node));
@@ -137,6 +131,8 @@ impl Detector {
 
         for machine in &round.machines {
             let history = self.histories.entry(machine.node.clone()).or_default();
+            history.silent_rounds = if machine.report.is_some() { 0 } else { history.silent_rounds.saturating_add(1) };
+
             let fault = diagnosis::fault(round, machine, Standard::Member);
             let Some((scope, cause)) = fault.and_then(|cause| Some((scope_of(machine, &cause)?, cause))) else {
                 history.faulty_ms = history.faulty_ms.saturating_sub(elapsed_ms / DECAY);

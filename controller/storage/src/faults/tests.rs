@@ -100,8 +100,6 @@ fn any_wait_starts_the_probes() {
         ("a short wait", healthy().with("b", |own| own.volume_wait_ms = 100), false),
         ("in an OSD", healthy().stalled(), true),
         ("only in a volume", healthy().with("b", |own| own.volume_wait_ms = 2000), true),
-        ("for an agent", healthy().silent("c"), true),
-        ("for a machine that is known to be lost", healthy().silent("c").cut("a", "c").cut("b", "c"), false),
     ] {
         let mut detector = Detector::default();
         detector.next(&round);
@@ -110,21 +108,20 @@ fn any_wait_starts_the_probes() {
 }
 
 #[test]
-fn a_lost_machines_monitor_is_avoided_until_it_reports_or_is_needed() {
-    let lost = || healthy().silent("c").cut("a", "c").cut("b", "c");
+fn a_silent_machines_monitor_is_avoided_until_it_reports_or_is_needed() {
+    let silent = || healthy().silent("c");
 
-    for (case, next, expected) in [
-        ("still lost", lost(), Some("c")),
-        ("the probes have ended", Round { was_probed: false, ..healthy().silent("c") }, Some("c")),
-        ("only its agent is missing", healthy().silent("c"), None),
-        ("it is back", Round { was_probed: false, ..healthy() }, None),
-        ("another monitor has stopped", lost().with("b", |own| own.monitor = None), None),
-        ("another agent is silent", lost().silent("b"), None),
+    for (case, first, second, expected) in [
+        ("silent twice", silent(), silent(), Some("c")),
+        ("its agent restarts", healthy(), silent(), None),
+        ("it is back", silent(), healthy(), None),
+        ("another monitor has stopped", silent(), silent().with("b", |own| own.monitor = None), None),
+        ("another agent is silent", silent(), silent().silent("b"), None),
     ] {
         let mut detector = Detector::default();
-        detector.next(&lost());
-        detector.next(&next);
-        assert_eq!(detector.lost_monitor(&next), expected, "{case}");
+        detector.next(&first);
+        detector.next(&second);
+        assert_eq!(detector.silent_monitor(&second), expected, "{case}");
     }
 }
 
