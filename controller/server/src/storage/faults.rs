@@ -28,8 +28,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// If the write of an exclusion takes longer, the next leader has to find the fault again.
 const REPLICATION_TIME: Duration = Duration::from_millis(300);
 const CALL_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS + 700);
-/// For a node that is suspected. A longer wait would delay the reports of the others, which show its fault.
-const SUSPECT_CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub async fn run(leader: Leader) -> TaskResult {
     leader.leading.wait_for_view().await?;
@@ -158,7 +156,6 @@ impl Watcher<'_> {
             self.addresses.entry(monitor.daemon.node.clone()).or_insert(monitor.address);
         }
 
-        let liveness = self.leader.leading.liveness.borrow().clone();
         let calls = machines.iter().map(|machine| {
             let peers = machines.iter().filter(|peer| was_probed && peer.node != machine.node);
             let request = MeasureRequest {
@@ -166,8 +163,7 @@ impl Watcher<'_> {
                 probe: was_probed,
                 peers: peers.filter_map(|peer| Some((peer.node.clone(), *self.addresses.get(&peer.node)?))).collect(),
             };
-            let is_suspected = liveness.lost_since(&machine.node).is_some();
-            call(server, &machine.node, request, if is_suspected { SUSPECT_CALL_TIMEOUT } else { CALL_TIMEOUT })
+            call(server, &machine.node, request)
         });
         let reports = join_all(calls).await;
 
@@ -210,9 +206,9 @@ fn members(server: &ServerState, spec: &Spec) -> Vec<Machine> {
     machines.collect()
 }
 
-async fn call(server: &ServerState, node: &str, request: MeasureRequest, limit: Duration) -> Result<Report> {
+async fn call(server: &ServerState, node: &str, request: MeasureRequest) -> Result<Report> {
     let sent_ms = Timestamp::now().as_millisecond();
-    let response = timeout(limit, machines::call::<Measurement>(server, node, "measure", &json!(request))).await;
+    let response = timeout(CALL_TIMEOUT, machines::call::<Measurement>(server, node, "measure", &json!(request))).await;
     let measurement = response.context("it did not respond in time")??;
 
     let clock = ClockOffset::of(&measurement, sent_ms, Timestamp::now().as_millisecond());
