@@ -29,6 +29,7 @@ from storage import half_faults
 MIB = 1 << 20
 COUNT = int(os.environ.get("SKIFF_FAULTS", 100))
 STALL_SECONDS_MAX = 20
+LEASE_SECONDS = 5
 # Takes memory until the kernel kills it, which must happen long before the loop ends.
 MEMORY_HOG = "import time\nheld = [time.sleep(0.05) or b'x' * (4 << 20) for _ in range(512)]"
 
@@ -235,7 +236,7 @@ def half_working(fault):
         with fault(*scenario.random.sample(cluster.machines, 2), scenario.random) as (suspects, cause):
             witness = next(server for server in cluster.servers if server not in suspects)
             if fault is half_faults.hung_disk_and_agent and turns_out_lost(cluster, suspects[0], witness):
-                wait_for_moves(scenario, suspects[0])
+                wait_out_the_lease(scenario)
                 return f"{suspects[0].name}, which looked lost"
 
             name = half_faults.wait_for_exclusion(cluster, suspects, cause)
@@ -259,19 +260,21 @@ def turns_out_lost(cluster, machine, witness):
 
 
 def hung_disk_that_looks_lost(scenario):
-    """Of the writer's machine, only the monitor still accepts connections."""
-    machine = scenario.any_database().machine()
-    with half_faults.stopped(machine, "ceph-osd"), half_faults.hung_disk_and_agent(machine, None, None):
-        wait_for_moves(scenario, machine)
-    return machine.name
-
-
-def wait_for_moves(scenario, machine):
+    """The writer's machine has only its monitor left. Its pods stay if it can still renew their leases through Ceph."""
     cluster = scenario.cluster
+    machine = scenario.any_database().machine()
     witness = next(server for server in cluster.servers if server is not machine)
-    wait_until(
-        f"the databases have left {machine.name}", lambda: machine.name not in nodes_of_pods(cluster, witness), 60
-    )
+
+    with half_faults.stopped(machine, "ceph-osd"), half_faults.hung_disk_and_agent(machine, None, None):
+        turns_out_lost(cluster, machine, witness)
+        wait_out_the_lease(scenario)
+        has_stayed = machine.name in nodes_of_pods(cluster, witness)
+    return f"{machine.name}, whose pods {'stayed' if has_stayed else 'moved'}"
+
+
+def wait_out_the_lease(scenario):
+    """A commit before the lease has expired would prove nothing."""
+    time.sleep(LEASE_SECONDS)
     scenario.wait_for_commits()
 
 
