@@ -17,7 +17,7 @@ POLL_SECONDS = 0.5
 SCAN_SECONDS = 2
 # Stopping a daemon loses nothing, and may release the client, so it comes first.
 DAEMON_STUCK_SECONDS = 2
-# The deadlock stops the agent too, so a longer wait would cost the pods their lease, and save none of them.
+# The deadlock can stop the agent too, so this is shorter than the fencing lease of the pods.
 CLIENT_STUCK_SECONDS = 4
 CONNECTIONS = "/dev/shm/connections"
 
