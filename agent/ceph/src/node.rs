@@ -120,7 +120,7 @@ impl NodeStorage {
     }
 
     /// Takes the spec unless it is older than the node's own, and reports.
-    pub fn sync(&self, SyncRequest { spec, nodes }: SyncRequest) -> Result<NodeReport> {
+    pub fn sync(&self, SyncRequest { spec, nodes, addresses }: SyncRequest) -> Result<NodeReport> {
         let is_foreign = compare(self.spec.borrow().as_deref(), &spec) == Offer::Foreign;
         ensure!(
             !is_foreign || !self.paths.has_daemons(),
@@ -129,6 +129,7 @@ impl NodeStorage {
         );
 
         *self.observed_nodes.lock() = nodes;
+        *self.faults.addresses.lock() = addresses;
         self.spec.send_if_modified(|current| {
             let is_newer = is_foreign || compare(current.as_deref(), &spec) == Offer::Newer;
             if is_newer {
@@ -150,8 +151,10 @@ impl NodeStorage {
         }
 
         let stall = self.faults.stall.lock().clone();
+        let unreachable = self.faults.unreachable.lock().clone();
         Ok(NodeReport {
             has_stalled_volumes: stall.is_some(),
+            unreachable,
             generation: spec.generation,
             address: Some(self.address),
             started,

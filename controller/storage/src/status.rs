@@ -1,7 +1,7 @@
 //! Describes the state of replicated storage in plain words.
 
 use crate::world::World;
-use crate::{plan, upkeep};
+use crate::{blocked, plan, upkeep};
 use skiff_storage::observed::CephState;
 use skiff_storage::spec::{COPIES, Daemon, Membership, Osd, Phase};
 use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
@@ -52,6 +52,7 @@ pub fn describe(world: &World) -> Status {
     };
 
     status.problems = problems(world, &status).into_iter().chain(node_problems(world)).collect();
+    status.problems.extend(blocked::paths(world, &ceph).iter().map(blocked::Path::problem));
     status
 }
 
@@ -84,6 +85,9 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
             format!("Volumes work with {copies} of 3 copies. They stop if another storage machine is lost."),
         ),
         None if !is_all_up => (Health::Degraded, "All data has 3 copies, but a machine is not up.".into()),
+        None if let Some(path) = blocked::paths(world, ceph).first() => {
+            (Health::Degraded, format!("All data has 3 copies, but {path}, so an attach or a failover may fail."))
+        }
         None => (Health::Healthy, "All data has 3 copies. Any one machine can be lost.".into()),
     }
 }

@@ -3,8 +3,10 @@
 use crate::edit::{self, Candidate};
 use crate::plan::{self, Action};
 use crate::{World, status};
+use skiff_storage::exclusion::{Cause, Exclusion, Scope};
 use skiff_storage::observed::{
-    CephState, Managers, NodeReport, OsdState, PlacementGroup, Repair, Survey, TEMPORARY, even_capacity_bytes,
+    CephState, Listener, Managers, NodeReport, OsdState, PlacementGroup, Repair, Role, Survey, TEMPORARY,
+    even_capacity_bytes,
 };
 use skiff_storage::request::Machine;
 use skiff_storage::spec::{Membership, Phase, Spec};
@@ -267,6 +269,35 @@ fn a_disk_that_keeps_failing_reads_is_a_problem() {
         let status = status::describe(&world);
         assert_eq!((status.notes.len(), status.problems.len()), expected, "{read_errors}");
         assert!(status.notes.iter().chain(&status.problems).all(|line| line.contains("node n1")));
+    }
+}
+
+#[test]
+fn a_running_daemon_that_a_node_cannot_connect_to_is_a_problem() {
+    let without = |node: &str| {
+        let excluded =
+            Exclusion { node: node.into(), osd: String::new(), scope: Scope::Machine, cause: Cause::SlowCopy };
+        World { excluded: Some(excluded), ..healthy(3) }
+    };
+    let mut starting = healthy(3);
+    starting.node("n2").started.clear();
+
+    for (case, mut world, role, expected) in [
+        ("a monitor", healthy(3), Role::Monitor, Some("nodes n0, n1 cannot connect to port 3300 of n2")),
+        ("an OSD", healthy(3), Role::Osd, Some("nodes n0, n1 cannot connect to ports 6800 to 6815 of n2")),
+        ("a client is out", without("n0"), Role::Monitor, Some("node n1 cannot connect to port 3300 of n2")),
+        ("it is out", without("n2"), Role::Monitor, None),
+        ("it is down", healthy(3).without_n2(), Role::Osd, None),
+        ("it has just started", starting, Role::Osd, None),
+    ] {
+        for node in ["n0", "n1"] {
+            world.node(node).unreachable.insert(Listener { node: "n2".into(), role });
+        }
+
+        let status = status::describe(&world);
+        let problem = status.problems.iter().find(|problem| problem.contains("cannot connect"));
+        assert_eq!(problem.and_then(|problem| problem.split(';').next()), expected, "{case}");
+        assert!(expected.is_none() || status.health == Health::Degraded, "{case}");
     }
 }
 

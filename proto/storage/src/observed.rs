@@ -217,6 +217,21 @@ pub struct NodeReport {
     pub problem: Option<String>,
     /// Whether one of its volumes completes no I/O. `problem` names it.
     pub has_stalled_volumes: bool,
+    /// The daemons to which it cannot open a new connection, including those that are down.
+    pub unreachable: BTreeSet<Listener>,
+}
+
+/// A daemon of Ceph, as the target of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Listener {
+    pub node: String,
+    pub role: Role,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Role {
+    Monitor,
+    Osd,
 }
 
 /// The response to a node's `POST /storage/survey`, whose body is a disk's path or null.

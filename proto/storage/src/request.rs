@@ -2,6 +2,8 @@
 
 use crate::spec::Spec;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// `GET` returns the status, and `POST` takes a [`Request`] and returns lines that describe the result.
 pub const PATH: &str = "/skiff/admin/storage";
@@ -47,4 +49,7 @@ pub struct SyncRequest {
     pub spec: Spec,
     /// The nodes whose storage leases to observe.
     pub nodes: Vec<String>,
+    /// The addresses of the machines that have an OSD, by name.
+    #[serde(default)]
+    pub addresses: BTreeMap<String, IpAddr>,
 }

@@ -96,6 +96,23 @@ def test_a_node_that_does_not_reach_one_copy_is_a_critical_problem(cluster):
     wait_until("the problem ends", lambda: not evidence())
 
 
+@pytest.mark.parametrize(("ports", "words"), [("3300", "port 3300"), ("6800-6815", "ports 6800 to 6815")])
+def test_a_firewall_that_blocks_only_new_connections_is_a_problem(cluster, ports, words):
+    writer = Writer(cluster, "mounted", prefer="a1")
+    assert writer.pod()["spec"]["nodeName"] == "a1"
+
+    def is_named():
+        summaries = [problem["summary"] for problem in cluster.get("/skiff/health")["problems"]]
+        return any(f"node a1 cannot connect to {words} of s2" in summary for summary in summaries)
+
+    with cluster["a1"].dropping(f"ip daddr {cluster['s2'].address} tcp dport {ports} tcp flags == syn"):
+        wait_until("the path is named", is_named, 90, pause=1)
+        assert cluster.status()["health"] == "Degraded"
+        writer.wait_for_writes()
+
+    assert cluster.wait_for_health()["problems"] == []
+
+
 def test_only_one_of_two_drains_proceeds(cluster):
     wait_for_guards(cluster)
     with ThreadPoolExecutor() as pool:

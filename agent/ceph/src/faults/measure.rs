@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use skiff_json::{Value, json};
 use skiff_storage::measured::{DaemonMeasurement, MeasureRequest, Measurement, TIMEOUT_MS};
+use skiff_storage::observed::Role;
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -157,7 +158,8 @@ fn write_twice(paths: &Paths) -> std::io::Result<()> {
 
 async fn unreachable_peers(request: &MeasureRequest) -> BTreeSet<String> {
     let peers = request.peers.iter().filter(|_| request.probe);
-    let probes = peers.map(async |(node, address)| (!path::reaches(*address, TIMEOUT).await).then(|| node.clone()));
+    let probes =
+        peers.map(async |(node, address)| (!path::reaches(*address, Role::Osd, TIMEOUT).await).then(|| node.clone()));
     join_all(probes).await.into_iter().flatten().collect()
 }
 

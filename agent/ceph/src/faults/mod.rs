@@ -4,6 +4,7 @@
 
 mod admin_socket;
 mod avoidance;
+mod connections;
 mod exclusion;
 mod measure;
 mod path;
@@ -13,6 +14,7 @@ mod state;
 mod waits;
 
 pub(crate) use avoidance::avoid_monitors;
+pub(crate) use connections::test_connections;
 pub(crate) use exclusion::follow_orders;
 pub(crate) use stalls::watch_volumes;
 pub(crate) use state::FaultState;

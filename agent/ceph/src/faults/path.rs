@@ -1,11 +1,12 @@
-//! Tests the network path to another machine's OSD, on the ports and with the packet sizes that Ceph uses.
+//! Tests the network path to a machine's OSD or monitor, on the ports and with the packet sizes that Ceph uses.
 //!
 //! The probe is the first step of Ceph's protocol, which needs no key and works while the OSD is marked down. Its
 //! banner is padded, so it also fails on a path that loses only large packets. Source of the format: Ceph's
 //! documentation, "msgr2 protocol", "Banner".
 
 use futures_util::future::join_all;
-use skiff_types::replicated::OSD_PORTS;
+use skiff_storage::observed::Role;
+use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -24,9 +25,13 @@ enum Port {
     Fails,
 }
 
-pub(super) async fn reaches(address: IpAddr, timeout: Duration) -> bool {
-    let ports = OSD_PORTS.map(|port| probe(SocketAddr::new(address, port), timeout));
-    let ports = join_all(ports).await;
+pub(super) async fn reaches(address: IpAddr, role: Role, timeout: Duration) -> bool {
+    let numbers = match role {
+        Role::Monitor => MONITOR_PORT..=MONITOR_PORT,
+        Role::Osd => OSD_PORTS,
+    };
+
+    let ports = join_all(numbers.map(|port| probe(SocketAddr::new(address, port), timeout))).await;
     ports.contains(&Port::Responds) && !ports.contains(&Port::Fails)
 }
 

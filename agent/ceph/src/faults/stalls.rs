@@ -1,11 +1,9 @@
 //! Reports the volumes of this node that complete no I/O. Ceph may be healthy while only this node does not reach it.
 
-use super::path;
 use crate::node::NodeStorage;
 use anyhow::Result;
-use futures_util::future::join_all;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_storage::measured::TIMEOUT_MS;
+use skiff_storage::observed::Role;
 use skiff_types::replicated::OSD_PORTS;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +17,7 @@ pub(crate) async fn watch_volumes(storage: Arc<NodeStorage>) -> TaskResult {
         storage.wait_until_enabled().await?;
 
         let stalled = tasks::report(storage.stalled_volumes()).unwrap_or_default();
-        let message = if stalled.is_empty() { None } else { Some(storage.explain_stall(&stalled).await) };
+        let message = if stalled.is_empty() { None } else { Some(storage.explain_stall(&stalled)) };
         *storage.faults.stall.lock() = message;
         tokio::time::sleep(INTERVAL).await;
     }
@@ -37,13 +35,10 @@ impl NodeStorage {
         Ok(stalled.map(|attachment| attachment.described().to_string()).collect())
     }
 
-    async fn explain_stall(&self, volumes: &[String]) -> String {
-        let monitors = self.spec().map(|spec| spec.monitors.clone()).unwrap_or_default();
-        let probes = monitors.iter().map(async |monitor| {
-            let is_reached = path::reaches(monitor.address, Duration::from_millis(TIMEOUT_MS)).await;
-            (!is_reached).then_some(monitor.daemon.node.as_str())
-        });
-        let unreached: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+    fn explain_stall(&self, volumes: &[String]) -> String {
+        let listeners = self.faults.unreachable.lock();
+        let osds = listeners.iter().filter(|listener| listener.role == Role::Osd);
+        let unreached: Vec<_> = osds.map(|listener| listener.node.as_str()).collect();
 
         let peers = if unreached.is_empty() { "the storage machines".into() } else { unreached.join(" and ") };
         format!(

@@ -5,6 +5,8 @@ use super::waits::Waits;
 use parking_lot::Mutex;
 use skiff_storage::exclusion::Scope;
 use skiff_storage::measured::Measurement;
+use skiff_storage::observed::Listener;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,6 +23,9 @@ pub(crate) struct FaultState {
     pub(super) waits: Mutex<Waits>,
     /// The message about this node's stalled volumes, if it has any.
     pub(crate) stall: Mutex<Option<String>>,
+    /// The addresses of the machines that have an OSD, by name.
+    pub(crate) addresses: Mutex<BTreeMap<String, IpAddr>>,
+    pub(crate) unreachable: Mutex<BTreeSet<Listener>>,
 }
 
 /// What a running daemon has reported.

@@ -5,13 +5,16 @@ use crate::ServerState;
 use crate::volumes::node;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::{join_all, select_ok};
+use k8s_openapi::api::core::v1::Node;
 use serde::de::DeserializeOwned;
 use skiff_json::{Value, json};
 use skiff_storage::request::{Machine, SyncRequest};
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage_controller::World;
 use skiff_storage_controller::edit::Candidate;
-use std::collections::BTreeSet;
+use skiff_view::{Key, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
@@ -26,6 +29,16 @@ pub fn is_live(server: &ServerState, node: &str) -> bool {
 
 pub fn node_names(server: &ServerState) -> Vec<String> {
     server.view.read().nodes.iter().map(|(key, _)| key.name.clone()).collect()
+}
+
+pub fn internal_ip(node: &Node) -> Option<IpAddr> {
+    let addresses = node.status.as_ref()?.addresses.as_ref()?;
+    addresses.iter().find(|address| address.type_ == "InternalIP")?.address.parse().ok()
+}
+
+fn osd_addresses(view: &View, spec: &Spec) -> BTreeMap<String, IpAddr> {
+    let names = spec.osds.iter().map(|osd| &osd.daemon.node);
+    names.filter_map(|name| Some((name.clone(), internal_ip(view.nodes.get(&Key::new("", name))?)?))).collect()
 }
 
 pub async fn call<T: DeserializeOwned>(server: &ServerState, node: &str, route: &str, body: &Value) -> Result<T> {
@@ -85,9 +98,11 @@ pub async fn call_others<T: DeserializeOwned>(
 /// Sends every node the spec, and collects their state and Ceph's.
 pub async fn gather(server: &ServerState, spec: Spec) -> World {
     let names = node_names(server);
+    let addresses = osd_addresses(&server.view.read(), &spec);
     let reports = names.iter().map(|node| async {
         let nodes = if spec.has_daemon_on(node) { names.clone() } else { Vec::new() };
-        let report = call(server, node, "sync", &json!(SyncRequest { spec: spec.for_node(node), nodes })).await;
+        let request = SyncRequest { spec: spec.for_node(node), nodes, addresses: addresses.clone() };
+        let report = call(server, node, "sync", &json!(request)).await;
         (node.clone(), is_live(server, node).then(|| report.map_err(|error| format!("{error:#}"))))
     });
     let nodes = join_all(reports).await.into_iter().collect();

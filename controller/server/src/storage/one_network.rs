@@ -1,5 +1,6 @@
 //! Rejects storage machines that NAT separates. Ceph's daemons dial each other at the machines' own addresses.
 
+use super::machines::{internal_ip, is_live};
 use crate::ServerState;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
@@ -9,7 +10,7 @@ use skiff_view::Key;
 /// Machines that are down are skipped, because no tunnel reaches them wherever they are.
 pub fn check<'a>(server: &ServerState, names: impl Iterator<Item = &'a String>) -> Result<()> {
     let view = server.view.read();
-    let live = names.filter(|name| super::machines::is_live(server, name));
+    let live = names.filter(|name| is_live(server, name));
     let nodes: Vec<_> = live.filter_map(|name| Some((name, view.nodes.get(&Key::new("", name))?))).collect();
 
     for (name, node) in &nodes {
@@ -26,10 +27,6 @@ pub fn check<'a>(server: &ServerState, names: impl Iterator<Item = &'a String>) 
 
 /// Nodes that report no tunnels are in a cluster without NAT.
 fn share_network(one: &Node, other: &Node) -> bool {
-    let internal_ip = |node: &Node| {
-        let addresses = node.status.as_ref()?.addresses.as_ref()?;
-        addresses.iter().find(|address| address.type_ == "InternalIP").map(|address| address.address.clone())
-    };
     let is_on_lan = |from: &Node, to: &Node| {
         let report = TunnelReport::of(from.metadata.annotations.as_ref());
         report.is_none_or(|report| report.is_on_lan(to.metadata.name.as_deref().unwrap_or_default()))
