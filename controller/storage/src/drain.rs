@@ -1,11 +1,12 @@
 //! Decides which storage machine may go offline for maintenance. `skiff drain` and the Eviction API both follow this.
 
+use crate::blocked::Path;
 use skiff_storage::observed::CephState;
 use skiff_storage::spec::Spec;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The input of the decision. All nodes in it are storage machines.
+/// The input of the decision. Except in `blocked`, all nodes in it are storage machines.
 #[derive(Clone, Debug)]
 pub struct Maintenance {
     pub spec: Spec,
@@ -13,6 +14,7 @@ pub struct Maintenance {
     pub cordoned: BTreeSet<String>,
     /// Those that are shutting down or did not respond. Ceph takes seconds to notice that.
     pub unready: BTreeSet<String>,
+    pub blocked: Vec<Path>,
     /// The last result of [`Maintenance::turn`].
     pub last_turn: Option<String>,
 }
@@ -23,6 +25,7 @@ pub enum Objection {
     Unobserved(String),
     /// Ceph's reason.
     Needed(String),
+    Blocked(Path),
     OtherUnready(String),
     OtherDrained(String),
 }
@@ -32,6 +35,7 @@ impl fmt::Display for Objection {
         match self {
             Objection::Unobserved(error) => write!(f, "the state of replicated storage is unknown: {error}"),
             Objection::Needed(reason) => write!(f, "{reason}; wait until `skiff storage status` is healthy"),
+            Objection::Blocked(path) => write!(f, "volumes may stop without it, because {}", path.problem()),
             Objection::OtherUnready(other) => write!(
                 f,
                 "node {other} also holds a copy of the replicated volumes, and is not ready; see `skiff get nodes`"
@@ -65,6 +69,9 @@ impl Maintenance {
         if let Some(reason) = ceph.reason_to_stay(&self.spec, node) {
             return Some(Objection::Needed(reason));
         }
+        if let Some(path) = self.blocked.iter().find(|path| path.is_needed_without(node) && self.is_online(node)) {
+            return Some(Objection::Blocked(path.clone()));
+        }
 
         let other = self.unready.iter().find(|other| *other != node && self.is_online(other));
         other.cloned().map(Objection::OtherUnready)
@@ -81,6 +88,7 @@ impl Maintenance {
 mod tests {
     use super::*;
     use skiff_json::json;
+    use skiff_storage::observed::{Listener, Role};
 
     /// The machines are `0`, `1` and `2`, and each argument lists some by their digits.
     fn maintenance(up: &str, complete: &str, cordoned: &str, unready: &str, last_turn: &str) -> Maintenance {
@@ -110,6 +118,7 @@ mod tests {
             ceph: Ok(ceph),
             cordoned: names(cordoned),
             unready: names(unready),
+            blocked: Vec::new(),
             last_turn: names(last_turn).pop_first(),
         }
     }
@@ -132,6 +141,22 @@ mod tests {
             ("012", "01", "0", "", "2", "2", "one is catching up"),
         ] {
             assert_eq!(may_go(&maintenance(up, complete, cordoned, unready, last_turn)), expected, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_machine_may_go_only_if_no_blocked_path_remains() {
+        for (up, from, targets, expected) in
+            [("012", "1", "0", "01"), ("012", "12", "0", "0"), ("012", "9", "01", ""), ("01", "9", "0", "2")]
+        {
+            let path = |target: char| Path {
+                from: from.chars().map(String::from).collect(),
+                to: Listener { node: target.into(), role: Role::Monitor },
+            };
+            let blocked = targets.chars().map(path).collect();
+
+            let maintenance = Maintenance { blocked, ..maintenance(up, up, "", "", "") };
+            assert_eq!(may_go(&maintenance), expected, "from {from} to {targets}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-mod blocked;
+pub mod blocked;
 pub mod drain;
 pub mod edit;
 pub mod faults;

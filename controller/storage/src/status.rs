@@ -52,7 +52,6 @@ pub fn describe(world: &World) -> Status {
     };
 
     status.problems = problems(world, &status).into_iter().chain(node_problems(world)).collect();
-    status.problems.extend(blocked::paths(world, &ceph).iter().map(blocked::Path::problem));
     status
 }
 
@@ -85,7 +84,7 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
             format!("Volumes work with {copies} of 3 copies. They stop if another storage machine is lost."),
         ),
         None if !is_all_up => (Health::Degraded, "All data has 3 copies, but a machine is not up.".into()),
-        None if let Some(path) = blocked::paths(world, ceph).first() => {
+        None if let Some(path) = blocked::paths(world).first() => {
             (Health::Degraded, format!("All data has 3 copies, but {path}, so an attach or a failover may fail."))
         }
         None => (Health::Healthy, "All data has 3 copies. Any one machine can be lost.".into()),
@@ -160,6 +159,7 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
         }
     };
 
+    problems.extend(blocked::paths(world).iter().map(blocked::Path::problem));
     for MachineStatus { node, state, monitor, .. } in &status.machines {
         let description = match state {
             _ if excluded.is_some_and(|excluded| excluded.node == *node) && world.is_live(node) => continue,

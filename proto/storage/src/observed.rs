@@ -2,6 +2,7 @@
 
 use crate::spec::{COPIES, Spec};
 use serde::{Deserialize, Serialize};
+use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -226,6 +227,15 @@ pub struct NodeReport {
 pub struct Listener {
     pub node: String,
     pub role: Role,
+}
+
+impl std::fmt::Display for Listener {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.role {
+            Role::Monitor => write!(f, "port {MONITOR_PORT} of {}", self.node),
+            Role::Osd => write!(f, "ports {} to {} of {}", OSD_PORTS.start(), OSD_PORTS.end(), self.node),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -90,7 +90,7 @@ def test_a_node_that_does_not_reach_one_copy_is_a_critical_problem(cluster):
     with cluster["a1"].dropping(f"ip daddr != {cluster['s1'].address} tcp dport 6800-6815"):
         ((line, *_),) = wait_until("the stall is a problem", evidence, 90, pause=1)
         assert line.startswith("node a1: reads or writes of default/remote do not complete")
-        assert "of s2 and s3" in line
+        assert "ports 6800 to 6815 of s2, ports 6800 to 6815 of s3" in line
 
     writer.wait_for_writes()
     wait_until("the problem ends", lambda: not evidence())
@@ -108,6 +108,7 @@ def test_a_firewall_that_blocks_only_new_connections_is_a_problem(cluster, ports
     with cluster["a1"].dropping(f"ip daddr {cluster['s2'].address} tcp dport {ports} tcp flags == syn"):
         wait_until("the path is named", is_named, 90, pause=1)
         assert cluster.status()["health"] == "Degraded"
+        assert f"cannot connect to {words} of s2" in rejection(cluster, "drain", "s3")
         writer.wait_for_writes()
 
     assert cluster.wait_for_health()["problems"] == []

@@ -3,8 +3,7 @@
 use crate::node::NodeStorage;
 use anyhow::Result;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_storage::observed::Role;
-use skiff_types::replicated::OSD_PORTS;
+use skiff_storage::observed::Listener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,16 +35,12 @@ impl NodeStorage {
     }
 
     fn explain_stall(&self, volumes: &[String]) -> String {
-        let listeners = self.faults.unreachable.lock();
-        let osds = listeners.iter().filter(|listener| listener.role == Role::Osd);
-        let unreached: Vec<_> = osds.map(|listener| listener.node.as_str()).collect();
-
-        let peers = if unreached.is_empty() { "the storage machines".into() } else { unreached.join(" and ") };
-        format!(
-            "reads or writes of {} do not complete; check that it reaches ports {} to {} of {peers}, or drain it",
-            volumes.join(", "),
-            OSD_PORTS.start(),
-            OSD_PORTS.end(),
-        )
+        let unreached: Vec<_> = self.faults.unreachable.lock().iter().map(Listener::to_string).collect();
+        let next_step = if unreached.is_empty() {
+            "it reaches the storage machines, so if other nodes' volumes work, its client may be hung: reboot it".into()
+        } else {
+            format!("check why it cannot connect to {}", unreached.join(", "))
+        };
+        format!("reads or writes of {} do not complete; {next_step}", volumes.join(", "))
     }
 }

@@ -193,6 +193,7 @@ async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<Option<Vec<No
         for (key, pod) in cluster.view.pods_on(&options.node) {
             if let Some(reason) = guard_reason(cluster.object(key)?) {
                 evict(api, &pod.identity).await?;
+                let reason = if reason.is_empty() { "it is checking the other copies" } else { reason };
                 waiting.insert(0, format!("replicated storage has not released the node: {reason}"));
             }
         }

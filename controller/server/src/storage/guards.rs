@@ -3,11 +3,10 @@
 //! A drain skips Ceph's static pods, so each machine has a guard pod, which the API server does not evict. The guard
 //! exits at once, because only its object is needed. The leader deletes it while the machine is cordoned and may go.
 
-use super::{machines, stored};
+use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
 use anyhow::{Context as _, Result};
-use futures_util::future::join_all;
 use skiff_apiserver::{Client, DRAIN_GUARD, DeleteOptions, PatchType, Select, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
@@ -15,6 +14,7 @@ use skiff_storage::observed::CephState;
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status};
 use skiff_storage_controller::drain::Maintenance;
+use skiff_storage_controller::{World, blocked};
 use skiff_types::meta;
 use skiff_types::replicated::DRIVER;
 use skiff_view::{Change, Changes, Key, View};
@@ -136,24 +136,32 @@ pub async fn missing_copies(server: &ServerState) -> Result<Option<String>> {
 pub async fn observe(server: &ServerState, spec: Spec) -> Maintenance {
     let observed = timeout(CALL_TIMEOUT, machines::call_any::<CephState>(server, &spec, "observe", &Value::Null)).await;
     let ceph = observed.context("Ceph did not respond").flatten().map_err(|error| format!("{error:#}"));
+    let nodes = machines::sync(server, &spec, CALL_TIMEOUT).await;
 
     let view = server.view.read();
+    let world = World { spec, nodes, ceph, excluded: exclusions::current(&view) };
+    let blocked = blocked::paths(&world);
+
     let is_ready = |name: &str| {
         let status = view.nodes.get(&Key::new("", name)).and_then(|node| node.status.as_ref());
         let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
     };
 
-    let names = machine_names(&view, &spec);
-    let probes = names.iter().map(|node| async {
-        let response = timeout(CALL_TIMEOUT, machines::call::<f64>(server, node, "clock", &Value::Null)).await;
-        (!matches!(response, Ok(Ok(_))) || !is_ready(node)).then(|| node.clone())
-    });
-    let unready = join_all(probes).await.into_iter().flatten().collect();
+    let has_responded = |name: &str| matches!(world.nodes.get(name), Some(Some(Ok(_))));
+    let mut unready = machine_names(&view, &world.spec);
+    unready.retain(|name| !has_responded(name) || !is_ready(name));
 
     let driver = view.csi_drivers.get(&Key::new("", DRIVER));
     let last_turn = driver.and_then(|driver| meta::annotation(&driver.json, TURN)).map(String::from);
-    Maintenance { cordoned: cordoned(&view, &spec), spec, ceph, unready, last_turn }
+    Maintenance {
+        cordoned: cordoned(&view, &world.spec),
+        spec: world.spec,
+        ceph: world.ceph,
+        unready,
+        blocked,
+        last_turn,
+    }
 }
 
 /// The storage machines that have a Node.

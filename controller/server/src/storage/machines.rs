@@ -8,6 +8,7 @@ use futures_util::future::{join_all, select_ok};
 use k8s_openapi::api::core::v1::Node;
 use serde::de::DeserializeOwned;
 use skiff_json::{Value, json};
+use skiff_storage::observed::NodeReport;
 use skiff_storage::request::{Machine, SyncRequest};
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage_controller::World;
@@ -42,13 +43,23 @@ fn osd_addresses(view: &View, spec: &Spec) -> BTreeMap<String, IpAddr> {
 }
 
 pub async fn call<T: DeserializeOwned>(server: &ServerState, node: &str, route: &str, body: &Value) -> Result<T> {
+    call_within(CALL_TIMEOUT, server, node, route, body).await
+}
+
+async fn call_within<T: DeserializeOwned>(
+    limit: Duration,
+    server: &ServerState,
+    node: &str,
+    route: &str,
+    body: &Value,
+) -> Result<T> {
     let path = format!("/storage/{route}");
     let mut response = Box::pin(node::call::<Value>(server, node, &path, body));
     let started = Instant::now();
 
     loop {
         ensure!(is_live(server, node), "node {node} sends no heartbeats; see `skiff get nodes`");
-        ensure!(started.elapsed() < CALL_TIMEOUT, "node {node} did not respond within {} s", CALL_TIMEOUT.as_secs());
+        ensure!(started.elapsed() < limit, "node {node} did not respond within {} s", limit.as_secs());
 
         if let Ok(response) = tokio::time::timeout(POLL_INTERVAL, &mut response).await {
             return skiff_json::from_value(response?).with_context(|| format!("decoding the response of node {node}"));
@@ -95,17 +106,27 @@ pub async fn call_others<T: DeserializeOwned>(
     select_ok(calls).await.map(drop)
 }
 
-/// Sends every node the spec, and collects their state and Ceph's.
-pub async fn gather(server: &ServerState, spec: Spec) -> World {
+/// Sends every node the spec, and returns [`World::nodes`].
+pub async fn sync(
+    server: &ServerState,
+    spec: &Spec,
+    limit: Duration,
+) -> BTreeMap<String, Option<Result<NodeReport, String>>> {
     let names = node_names(server);
-    let addresses = osd_addresses(&server.view.read(), &spec);
+    let addresses = osd_addresses(&server.view.read(), spec);
+
     let reports = names.iter().map(|node| async {
         let nodes = if spec.has_daemon_on(node) { names.clone() } else { Vec::new() };
         let request = SyncRequest { spec: spec.for_node(node), nodes, addresses: addresses.clone() };
-        let report = call(server, node, "sync", &json!(request)).await;
+        let report = call_within(limit, server, node, "sync", &json!(request)).await;
         (node.clone(), is_live(server, node).then(|| report.map_err(|error| format!("{error:#}"))))
     });
-    let nodes = join_all(reports).await.into_iter().collect();
+    join_all(reports).await.into_iter().collect()
+}
+
+/// Sends every node the spec, and collects their state and Ceph's.
+pub async fn gather(server: &ServerState, spec: Spec) -> World {
+    let nodes = sync(server, &spec, CALL_TIMEOUT).await;
 
     let ceph = match spec.phase {
         Phase::Disabling => Err(anyhow!("replicated storage is being disabled")),
