@@ -58,6 +58,10 @@ def ioctx() -> Iterator[Any]:
         yield opened
 
 
+def ping() -> None:
+    """Shows that the bridge responds, whether or not Ceph does."""
+
+
 def encode(request: dict[str, Any]) -> str:
     return json.dumps({**request, "format": "json"})
 

@@ -42,6 +42,11 @@ impl Bridge {
         UnixStream::connect(&self.socket).await.is_ok()
     }
 
+    /// Fails if the bridge has started since the machine booted, and has exited or hangs.
+    pub async fn check(&self) -> Result<()> {
+        if self.socket.exists() { self.call("connection.ping", json!([])).await } else { Ok(()) }
+    }
+
     /// Calls a function of the bridge with an array of arguments.
     pub async fn call<T: DeserializeOwned>(&self, op: &str, arguments: Value) -> Result<T> {
         let result = self.call_within(TIMEOUT, op, arguments).await?;

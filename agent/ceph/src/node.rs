@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -155,6 +156,7 @@ impl NodeStorage {
         Ok(NodeReport {
             has_stalled_volumes: stall.is_some(),
             unreachable,
+            is_client_silent: self.faults.is_bridge_silent.load(Ordering::Relaxed),
             generation: spec.generation,
             address: Some(self.address),
             started,

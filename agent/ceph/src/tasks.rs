@@ -27,6 +27,7 @@ impl NodeStorage {
         tasks.spawn("ceph-csi", csi::serve);
         tasks.spawn("ceph-attachments", check_attachments);
         tasks.spawn("ceph-avoidance", faults::avoid_monitors);
+        tasks.spawn("ceph-bridge", faults::test_bridge);
         tasks.spawn("ceph-connections", faults::test_connections);
         tasks.spawn("ceph-exclusion", faults::follow_orders);
         tasks.spawn("ceph-stalls", faults::watch_volumes);

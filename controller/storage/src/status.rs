@@ -87,6 +87,9 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
         None if let Some(path) = blocked::paths(world).first() => {
             (Health::Degraded, format!("All data has 3 copies, but {path}, so an attach or a failover may fail."))
         }
+        None if let Some(node) = silent_clients(world).next() => {
+            (Health::Degraded, format!("All data has 3 copies, but node {node} cannot attach volumes."))
+        }
         None => (Health::Healthy, "All data has 3 copies. Any one machine can be lost.".into()),
     }
 }
@@ -94,6 +97,10 @@ fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Hea
 fn stalled_nodes(world: &World) -> Vec<&str> {
     let nodes = world.nodes.keys().map(String::as_str);
     nodes.filter(|node| world.report(node).is_some_and(|report| report.has_stalled_volumes)).collect()
+}
+
+fn silent_clients(world: &World) -> impl Iterator<Item = &String> {
+    world.nodes.keys().filter(|node| world.report(node).is_some_and(|report| report.is_client_silent))
 }
 
 /// Ceph may not show yet that a machine is out.
@@ -142,6 +149,12 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
 
     let excluded = world.excluded.as_ref();
     problems.extend(excluded.map(|excluded| format!("node {} is faulty; {}", excluded.node, excluded.next_step())));
+    problems.extend(silent_clients(world).map(|node| {
+        format!(
+            "the pod kube-system/ceph-client-{node} does not respond; read its log, and if it hangs, restart it with \
+             `pkill -KILL -f ceph/bin/bridge.py` on {node}"
+        )
+    }));
 
     let ceph = match &world.ceph {
         _ if status.health == Health::Starting => return problems,

@@ -220,6 +220,8 @@ pub struct NodeReport {
     pub has_stalled_volumes: bool,
     /// The daemons to which it cannot open a new connection, including those that are down.
     pub unreachable: BTreeSet<Listener>,
+    /// Whether its pod `ceph-client` has stopped responding.
+    pub is_client_silent: bool,
 }
 
 /// A daemon of Ceph, as the target of a connection.

@@ -151,6 +151,19 @@ def test_a_volume_whose_client_is_slow_to_exit_needs_no_repair(cluster):
     assert not listed(cluster, "aborted", "--trash")
 
 
+def test_a_node_whose_client_pod_hangs_is_named(cluster):
+    machine = cluster["a2"]
+    (bridge,) = (pid for pid, words in machine.processes().items() if "/var/lib/ceph/bin/bridge.py" in words)
+    os.kill(bridge, signal.SIGSTOP)
+
+    status = cluster.wait_for_health("Degraded")
+    assert "node a2 cannot attach volumes" in status["summary"]
+
+    (advice,) = (problem for problem in status["problems"] if "ceph-client-a2" in problem)
+    machine.run(*advice.split("`")[1].split())
+    cluster.wait_for_health()
+
+
 def test_a_file_system_that_keeps_failing_causes_no_restart_loop(cluster):
     writer = writer_with_file(cluster, "failing")
 

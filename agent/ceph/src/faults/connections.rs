@@ -1,4 +1,4 @@
-//! Tests whether this node can open new connections to the storage machines.
+//! Tests whether this node can open new connections to the storage machines, and to its own bridge.
 //!
 //! A firewall may keep the connections that exist, and a mounted volume needs no monitor. Everything then works until
 //! the next attach, restart or failover.
@@ -12,6 +12,7 @@ use skiff_storage::measured::TIMEOUT_MS;
 use skiff_storage::observed::{Listener, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -19,6 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 /// A busy daemon may miss a few probes.
 const REPORT_AFTER: Duration = Duration::from_secs(6);
+/// Longer than a restart of the bridge.
+const BRIDGE_SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// Since when each listener has failed every probe.
 #[derive(Default)]
@@ -47,6 +50,22 @@ pub(crate) async fn test_connections(storage: Arc<NodeStorage>) -> TaskResult {
         let pause = if failed.is_empty() { INTERVAL } else { RETRY };
         *storage.faults.unreachable.lock() = failures.update(failed, Instant::now());
         tokio::time::sleep(pause).await;
+    }
+}
+
+pub(crate) async fn test_bridge(storage: Arc<NodeStorage>) -> TaskResult {
+    loop {
+        storage.wait_until_enabled().await?;
+
+        let started = Instant::now();
+        while let Err(error) = storage.bridge.check().await {
+            tracing::debug!("the bridge to Ceph does not respond: {error:#}");
+            storage.faults.is_bridge_silent.store(started.elapsed() >= BRIDGE_SILENCE_MAX, Ordering::Relaxed);
+            tokio::time::sleep(RETRY).await;
+        }
+
+        storage.faults.is_bridge_silent.store(false, Ordering::Relaxed);
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

@@ -14,7 +14,7 @@ mod state;
 mod waits;
 
 pub(crate) use avoidance::avoid_monitors;
-pub(crate) use connections::test_connections;
+pub(crate) use connections::{test_bridge, test_connections};
 pub(crate) use exclusion::follow_orders;
 pub(crate) use stalls::watch_volumes;
 pub(crate) use state::FaultState;

@@ -8,6 +8,7 @@ use skiff_storage::measured::Measurement;
 use skiff_storage::observed::Listener;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -26,6 +27,7 @@ pub(crate) struct FaultState {
     /// The addresses of the machines that have an OSD, by name.
     pub(crate) addresses: Mutex<BTreeMap<String, IpAddr>>,
     pub(crate) unreachable: Mutex<BTreeSet<Listener>>,
+    pub(crate) is_bridge_silent: AtomicBool,
 }
 
 /// What a running daemon has reported.
