@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import struct
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -77,6 +78,20 @@ def wait_for_problem(cluster, text):
 
 def trashed(cluster, name):
     return wait_until(f"{name} is in the trash", lambda: listed(cluster, name, "--trash"))
+
+
+def test_undeletes_of_one_copy_at_once_leave_one_claim(cluster):
+    writer_with_file(cluster, "contested").delete()
+    trashed(cluster, "contested")
+
+    def undelete(name):
+        return cluster.skiff("volume", "undelete", "contested", "--name", name, check=False).returncode == 0 and name
+
+    with ThreadPoolExecutor() as threads:
+        (winner,) = filter(None, threads.map(undelete, ["one", "two", "three"]))
+
+    expected = [f"persistentvolumeclaim/{winner}"]
+    wait_until("one claim remains", lambda: cluster.kubectl("get", "pvc", "-o", "name").stdout.split() == expected)
 
 
 def test_a_deleted_claim_comes_back_with_its_data(cluster):

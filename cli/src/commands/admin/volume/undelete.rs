@@ -7,6 +7,7 @@ use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail, ensure};
+use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use skiff_view::Key;
@@ -80,7 +81,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         if node.is_none() {
             volumes::make_replicated(&mut object, &volume.directory);
         }
-        api.post("/api/v1/persistentvolumes", &object).await.context("creating the volume")?;
+        create_volume(&api, &object, &volume).await?;
     }
 
     let Some(node) = node else {
@@ -90,6 +91,22 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     };
     volumes::call::<()>(&api, &format!("undelete/{node}"), json!(entry.id)).await?;
     print_text(&format!("restored {key} on node {node}\n"))
+}
+
+/// Of several commands that restore one copy at once, the one that creates the volume wins.
+async fn create_volume(api: &Api, object: &Value, volume: &MovedVolume) -> anyhow::Result<()> {
+    match api.post("/api/v1/persistentvolumes", object).await {
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 409) => {}
+        created => return created.map(drop).context("creating the volume"),
+    }
+
+    let existing = skiff_json::from_value(api.get(&format!("/api/v1/persistentvolumes/{}", volume.name)).await?)?;
+    let own = Key::new(&volume.namespace, &volume.claim);
+    let Some(other) = claim_of(&existing).filter(|other| *other != own) else { return Ok(()) };
+
+    let path = format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", own.namespace, own.name);
+    api.delete(&path, &json!({})).await.with_context(|| format!("deleting the empty claim {own}"))?;
+    bail!("another command is restoring this copy as {other}; use that claim")
 }
 
 fn claim(key: &Key, entry: &TrashEntry) -> Value {
