@@ -248,9 +248,7 @@ fn shows_trouble(machine: &Machine) -> bool {
     let Some(measurement) = machine.measurement() else { return false };
     let is_slow = measurement.osd.iter().chain(&measurement.monitor).any(|daemon| daemon.took_ms >= TROUBLE_MS);
     let is_electing = measurement.monitor.is_some_and(|monitor| !monitor.is_serving);
-    // A request that a broken path keeps from every OSD shows only in its volume.
-    let wait_ms = measurement.oldest_request_ms.max(measurement.volume_wait_ms);
-    is_slow || is_electing || wait_ms >= TROUBLE_MS
+    is_slow || is_electing || machine.wait_ms() >= TROUBLE_MS
 }
 
 /// Another machine without which the excluded one is needed. An agent that restarts leaves its daemons running.

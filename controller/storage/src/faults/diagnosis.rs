@@ -97,7 +97,7 @@ fn broken_path(round: &Round, machine: &Machine, standard: Standard) -> Option<C
 fn is_unresponsive(round: &Round, machine: &Machine) -> bool {
     let works =
         |other: &Machine| other.osd().is_some_and(|osd| osd.took_ms < SLOW_MS) && unreached(round, other).is_empty();
-    let is_stalled = round.oldest_request_ms() >= STALLED_MS || bug!("silent_agent_blamed");
+    let is_stalled = round.machines.iter().any(|other| other.wait_ms() >= STALLED_MS) || bug!("silent_agent_blamed");
     machine.report.is_none() && is_stalled && round.others(machine).all(works)
 }
 

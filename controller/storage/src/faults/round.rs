@@ -70,6 +70,12 @@ impl Machine {
         self.measurement()?.monitor
     }
 
+    /// The longest wait in its OSD or in one of its volumes. A request that a broken path or a hung primary holds up
+    /// shows only in its volume.
+    pub(super) fn wait_ms(&self) -> u64 {
+        self.measurement().map_or(0, |measurement| measurement.oldest_request_ms.max(measurement.volume_wait_ms))
+    }
+
     pub(super) fn cannot_reach(&self, peer: &Machine) -> bool {
         self.measurement().is_some_and(|measurement| measurement.unreachable.contains(&peer.node))
     }

@@ -63,6 +63,7 @@ impl Round {
 fn the_evidence_names_at_most_one_machine() {
     let path = |peer: &str, choice| Cause::BrokenPath { peer: peer.into(), choice };
     let slow_monitor = Some(DaemonMeasurement { is_serving: true, took_ms: 1500 });
+    let waiting = healthy().with("a", |own| own.volume_wait_ms = 3000);
     let cut_off = Cause::CutOff { peers: vec!["b".into(), "c".into()] };
 
     for (case, round, expected) in [
@@ -82,6 +83,7 @@ fn the_evidence_names_at_most_one_machine() {
         ("a stopped OSD", healthy().with("c", |own| own.osd = None).cut("a", "c").cut("b", "c"), None),
         ("a restarting agent", healthy().silent("c"), None),
         ("a hung agent and disk", healthy().silent("c").stalled(), Some(("c", Cause::Unresponsive))),
+        ("a hung agent and primary", waiting.silent("c"), Some(("c", Cause::Unresponsive))),
         ("two silent agents", healthy().silent("b").silent("c").stalled(), None),
         ("a slow clock", healthy().ahead("a", -2005, -1995), Some(("a", Cause::WrongClock { ahead_ms: -1990 }))),
         ("a late response", healthy().ahead("a", -1, 1400), None),
