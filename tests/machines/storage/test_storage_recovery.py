@@ -166,6 +166,23 @@ def test_a_volume_whose_client_is_slow_to_exit_needs_no_repair(cluster):
     assert not listed(cluster, "aborted", "--trash")
 
 
+def test_ceph_defers_no_write_of_a_volume(cluster):
+    """The replay of one after a power cut can overwrite the OSD's database."""
+    writer = writer_with_file(cluster, "direct")
+
+    def deferred():
+        counters = json.loads(cluster.ceph("ceph", "tell", "osd.0", "perf", "dump", "bluestore"))
+        return counters["bluestore"]["issued_deferred_writes"]
+
+    def defers_none():
+        before = deferred()
+        writer.sh("for n in 1 2 3 4 5; do date >>/scratch/small; sync /scratch/small; done")
+        return deferred() == before
+
+    # Each new map defers a write of the OSD's superblock, whose block is never freed.
+    wait_until("synced writes leave the counter unchanged", defers_none)
+
+
 def test_a_node_whose_client_pod_hangs_is_named(cluster):
     machine = cluster["a2"]
     (bridge,) = (pid for pid, words in machine.processes().items() if "/var/lib/ceph/bin/bridge.py" in words)

@@ -19,6 +19,9 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS);
 const BLOCK_BYTES: usize = 4096;
+/// An OSD that an earlier release started defers writes below 64 KiB. `ceph.conf` explains why that is unsafe for an
+/// object that is deleted at once.
+const OBJECT_BYTES: usize = 64 << 10;
 
 #[derive(Deserialize)]
 struct State {
@@ -120,7 +123,7 @@ async fn read_osd(paths: Paths, daemon: Option<String>, probe: bool) -> Result<O
     let Some(socket) = connect(&paths, daemon).await? else { return Ok(None) };
     if probe {
         // This writes an object through the OSD's own store, and deletes it. No other machine takes part.
-        socket.query::<Value>(json!({"prefix": "bench", "count": BLOCK_BYTES, "size": BLOCK_BYTES})).await?;
+        socket.query::<Value>(json!({"prefix": "bench", "count": OBJECT_BYTES, "size": OBJECT_BYTES})).await?;
     }
 
     let State { state } = socket.query(json!({"prefix": "status"})).await?;
