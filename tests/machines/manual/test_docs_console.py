@@ -20,7 +20,6 @@ pytestmark = pytest.mark.long
 # The page, text that identifies the block, and the reason.
 CANNOT_RUN = [
     ("README", "cargo run", "builds Skiff and runs this suite"),
-    ("README", "cargo build", "builds Skiff"),
     ("tutorials/first-cluster", "cargo build", "builds Skiff"),
     ("tutorials/wordpress", "debian-base", "needs a Debian mirror"),
     ("tasks/alerts", "ntfy.sh", "needs an account at a receiver; see test_alerts.py"),
@@ -120,7 +119,6 @@ def wait_for_shop_data(server):
 
 @procedure("README")
 def readme(reader):
-    reader.run(reader.machine("laptop"), "skiff up ")
     reader.run(reader.workstation("host1", "host2", "host3"), "skiff cluster create")
 
 
