@@ -167,6 +167,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
 
     systemd = "installation/test_systemd.py"
     cgroup_v2 = "nodes/test_cgroup_v2.py"
+    upkeep = "storage/test_storage_upkeep.py"
     slices = {
         "soak": of("failover/test_soak.py"),
         "unnoticed": of("failover/test_unnoticed.py"),
@@ -174,6 +175,8 @@ def slices_of_slow_files() -> dict[str, Slice]:
         "kernel-relay": of("network/test_kernel_relay.py"),
         "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
+        "storage-upkeep": of(upkeep, "not year"),
+        "storage-year": of(upkeep, "year"),
         "storage-vm": of("storage/test_storage_vm.py"),
         "systemd-debian12": of(systemd, "debian12"),
         "systemd-debian13": of(systemd, "debian13"),
