@@ -19,12 +19,14 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
 /// Interval for scanning the directories and checking that drivers are alive.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval for scanning while a pod waits for its driver, as it does after a reboot.
+const AWAITED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long to wait for a starting driver before reporting it as missing.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,11 +73,18 @@ pub struct DriverRegistry {
     cluster: Arc<dyn Cluster>,
     drivers: watch::Sender<BTreeMap<Socket, Driver>>,
     announce_lock: Mutex<()>,
+    scan_requested: Notify,
 }
 
 impl DriverRegistry {
     pub fn new(dir: KubeletDir, cluster: Arc<dyn Cluster>) -> DriverRegistry {
-        DriverRegistry { dir, cluster, drivers: watch::Sender::default(), announce_lock: Mutex::default() }
+        DriverRegistry {
+            dir,
+            cluster,
+            drivers: watch::Sender::default(),
+            announce_lock: Mutex::default(),
+            scan_requested: Notify::new(),
+        }
     }
 
     /// The CSI driver of this name.
@@ -89,8 +98,14 @@ impl DriverRegistry {
             let matching = drivers.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
             matching.max_by_key(|(socket, _)| socket.created).map(|(_, driver)| driver.clone())
         };
+
+        let started = Instant::now();
+        while find(&self.drivers.borrow()).is_none() && started.elapsed() < START_TIMEOUT {
+            self.scan_requested.notify_one();
+            skiff_daemon::polling::next_round(AWAITED_POLL_INTERVAL).await;
+        }
+
         let protocol = if kind == DriverKind::Volumes { "CSI" } else { "DRA" };
-        let _ = timeout(START_TIMEOUT, self.drivers.subscribe().wait_for(|drivers| find(drivers).is_some())).await;
         find(&self.drivers.borrow()).ok_or_else(|| VolumeError::NoDriver { name: name.into(), protocol })
     }
 
@@ -113,7 +128,11 @@ impl DriverRegistry {
                     task
                 });
             }
-            skiff_daemon::polling::next_round(POLL_INTERVAL).await;
+
+            tokio::select! {
+                () = skiff_daemon::polling::next_round(POLL_INTERVAL) => {}
+                () = self.scan_requested.notified() => {}
+            }
         }
     }
 
@@ -279,4 +298,52 @@ fn sockets(dir: &Path) -> Vec<Socket> {
     sockets.sort_by_key(|socket| socket.created);
     sockets.truncate(SOCKETS_MAX);
     sockets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ApiFailure;
+    use futures_util::future::BoxFuture;
+    use k8s_openapi::api::core::v1::PersistentVolume;
+    use skiff_json::Value;
+    use std::os::unix::net::UnixListener;
+
+    struct SilentCluster;
+
+    impl Cluster for SilentCluster {
+        fn node(&self) -> &str {
+            "node"
+        }
+
+        fn request(&self, _: &'static str, _: String, _: Value) -> BoxFuture<'_, Result<(u16, Value), ApiFailure>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn volume(&self, _: &str, _: &str) -> Option<Arc<PersistentVolume>> {
+            None
+        }
+
+        fn warn(&self, _: &str, _: String) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_socket_is_called_before_the_next_poll_only_if_a_pod_waits() {
+        for is_awaited in [false, true] {
+            let dir = skiff_test_support::temp_dir("drivers");
+            let registry = Arc::new(DriverRegistry::new(KubeletDir(dir.path().into()), Arc::new(SilentCluster)));
+            tokio::spawn(registry.clone().run());
+            if is_awaited {
+                tokio::spawn(async move { registry.get("late").await.is_ok() });
+            }
+            sleep(2 * AWAITED_POLL_INTERVAL).await;
+
+            std::fs::create_dir_all(dir.path().join("plugins/late")).unwrap();
+            let listener = UnixListener::bind(dir.path().join("plugins/late/csi.sock")).unwrap();
+            listener.set_nonblocking(true).unwrap();
+            sleep(2 * AWAITED_POLL_INTERVAL).await;
+
+            assert_eq!(listener.accept().is_ok(), is_awaited);
+        }
+    }
 }
