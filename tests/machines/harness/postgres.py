@@ -61,7 +61,7 @@ def build_image(directory):
     return directory / "postgres.tar"
 
 
-def pod(volume, durable=False, **spec):
+def pod(volume, durable=False, cpu=None, **spec):
     """A `durable` database has checksums, and is synced once it is created, so it survives the loss of the page cache."""
     variables = {"INITDB_FLAGS": "--data-checksums", "AFTER_INITDB": "busybox sync -f /data"} if durable else {}
     container = {
@@ -70,6 +70,7 @@ def pod(volume, durable=False, **spec):
         "command": ["sh", "-ec", START],
         "env": [{"name": name, "value": value} for name, value in variables.items()],
         "securityContext": {"runAsUser": USER_ID},
+        "resources": {"requests": {"cpu": cpu}} if cpu else {},
         "readinessProbe": {"tcpSocket": {"port": 5432}, "periodSeconds": 1, "timeoutSeconds": 5},
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
     }

@@ -110,7 +110,15 @@ class Database:
     """A PostgreSQL workload, with a PVC and a NodePort Service of the same name. It is running once this returns."""
 
     def __init__(
-        self, cluster, name="db", prefer=None, size="512Mi", storage_class=CLASS, kind="StatefulSet", annotations=None
+        self,
+        cluster,
+        name="db",
+        prefer=None,
+        size="512Mi",
+        storage_class=CLASS,
+        kind="StatefulSet",
+        annotations=None,
+        cpu=None,
     ):
         self.cluster = cluster
         self.name = name
@@ -120,7 +128,7 @@ class Database:
         cluster.databases.append(self)
 
         volume = {"persistentVolumeClaim": {"claimName": name}}
-        pod = postgres.pod(volume, durable=True, affinity=web_pod(prefer).get("affinity", {}))
+        pod = postgres.pod(volume, durable=True, cpu=cpu, affinity=web_pod(prefer).get("affinity", {}))
         strategy = {"strategy": {"type": "Recreate"}} if kind == "Deployment" else {}
         spec = {"type": "NodePort", "selector": {"app": name}, "ports": [{"port": 5432, "nodePort": self.port}]}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}

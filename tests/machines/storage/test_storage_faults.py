@@ -320,8 +320,9 @@ def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(benc
         machine.prepare_monitor_clock()
         cluster.wait_for_health()
 
-    orders = Database(cluster, "orders", prefer="s1")
-    users = Database(cluster, "users", prefer="s2", kind="Deployment")
+    # Without a request, a database would get only the CPU time that Ceph leaves over while its machine boots.
+    orders = Database(cluster, "orders", prefer="s1", cpu="100m")
+    users = Database(cluster, "users", prefer="s2", kind="Deployment", cpu="100m")
 
     long_stalls = []
 
