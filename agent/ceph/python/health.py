@@ -17,6 +17,8 @@ IMAGE = os.environ.get("IMAGE", "")
 HAS_MANAGER = shutil.which("ceph-mgr") is not None
 # The election strategy under which the monitor with the best connections leads.
 CONNECTIVITY = 3
+# The results of peering. In the last three, a group waits for an OSD to return.
+SETTLED = {"active", "peered", "down", "incomplete"}
 
 
 def _repair(states: set[str], scrubber: dict[str, Any]) -> str:
@@ -45,6 +47,7 @@ def _group(name: str) -> dict[str, Any]:
         "name": name,
         "isActive": "active" in states,
         "isClean": "clean" in states and "remapped" not in states,
+        "peeringEpoch": None if states & SETTLED else found["info"]["history"]["same_interval_since"],
         # Ceph clears its flag before it has rewritten the copy.
         "isInconsistent": "inconsistent" in states or ("repair" in states and "clean" not in states),
         "repair": _repair(states, found.get("scrubber", {})),

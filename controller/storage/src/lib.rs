@@ -6,6 +6,7 @@ pub mod blocked;
 pub mod drain;
 pub mod edit;
 pub mod faults;
+pub mod peering;
 pub mod plan;
 pub mod status;
 #[cfg(test)]

@@ -68,6 +68,8 @@ pub struct PlacementGroup {
     pub name: String,
     pub is_active: bool,
     pub is_clean: bool,
+    /// While its OSDs are peering, the epoch of the OSD map in which they began.
+    pub peering_epoch: Option<u64>,
     /// Whether a copy is damaged.
     pub is_inconsistent: bool,
     pub repair: Repair,

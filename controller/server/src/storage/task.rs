@@ -10,8 +10,9 @@ use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
 use skiff_storage::exclusion::Exclusion;
 use skiff_storage::status::Health;
+use skiff_storage_controller::peering::PeeringWatch;
 use skiff_storage_controller::plan::{self, Action};
-use skiff_storage_controller::status;
+use skiff_storage_controller::{World, status};
 use std::time::{Duration, Instant};
 
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,11 +25,12 @@ pub async fn run(leader: Leader) -> TaskResult {
         leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
     server.storage.send_replace(None);
     leader.leading.wait_for_view().await?;
+    let mut peering = Peering { watch: PeeringWatch::default(), started: Instant::now() };
 
     loop {
-        let seen = inputs(server);
+        let seen = inputs(&leader);
         let pause = match seen {
-            Some(_) => tasks::report(round(server, &client).await).unwrap_or(BUSY_INTERVAL),
+            Some(_) => tasks::report(round(server, &client, &mut peering).await).unwrap_or(BUSY_INTERVAL),
             None => {
                 server.storage.send_replace(None);
                 tasks::report_success();
@@ -37,21 +39,55 @@ pub async fn run(leader: Leader) -> TaskResult {
         };
 
         let started = Instant::now();
-        while started.elapsed() < pause && inputs(server) == seen {
+        while started.elapsed() < pause && inputs(&leader) == seen {
             tokio::time::sleep(BUSY_INTERVAL).await;
         }
     }
 }
 
-/// What starts a round early: the spec's version, the number of nodes, and the machine that is out. `None` if
-/// storage is not enabled.
-fn inputs(server: &ServerState) -> Option<(String, usize, Option<Exclusion>)> {
-    let view = server.view.read();
-    Some((stored::version(&view)?, view.nodes.len(), exclusions::current(&view)))
+/// A change of these starts a round early.
+#[derive(PartialEq)]
+struct Inputs {
+    spec_version: String,
+    nodes: usize,
+    live_nodes: usize,
+    excluded: Option<Exclusion>,
+}
+
+/// `None` if storage is not enabled.
+fn inputs(leader: &Leader) -> Option<Inputs> {
+    let view = leader.server.view.read();
+    let spec_version = stored::version(&view)?;
+    let liveness = leader.leading.liveness.borrow();
+    let live_nodes = liveness.0.keys().filter(|node| liveness.is_live(node)).count();
+
+    Some(Inputs { spec_version, nodes: view.nodes.len(), live_nodes, excluded: exclusions::current(&view) })
+}
+
+struct Peering {
+    watch: PeeringWatch,
+    started: Instant,
+}
+
+impl Peering {
+    /// Returns whether any group is peering. A failure must not hold up the plan, which may be what helps.
+    async fn restart_if_stuck(&mut self, server: &ServerState, world: &World) -> bool {
+        let Ok(ceph) = &world.ceph else { return false };
+        let stuck = self.watch.observe(&ceph.groups, self.started.elapsed().as_millis() as u64);
+
+        if !stuck.is_empty() {
+            tracing::info!(groups = stuck.join(" "), "replicated storage: restarting the peering of stuck groups");
+            let commands: Vec<_> = stuck.iter().map(|name| json!({"prefix": "pg repeer", "pgid": name})).collect();
+            if let Err(error) = machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await {
+                tracing::warn!("replicated storage: cannot restart the peering: {error:#}");
+            }
+        }
+        ceph.groups.iter().any(|group| group.peering_epoch.is_some())
+    }
 }
 
 /// Takes one step, and returns the pause before the next.
-async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
+async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> Result<Duration> {
     let Some((spec, version)) = stored::load(client).await? else { return Ok(BUSY_INTERVAL) };
     stored::sync_driver(client, &server.view.read(), &spec).await?;
 
@@ -63,7 +99,15 @@ async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
         tracing::info!(health = ?status.health, "replicated storage: {}", status.summary);
     }
 
-    let Some(step) = plan::next(&world) else { return Ok(if is_healthy { IDLE_INTERVAL } else { UNHEALTHY_INTERVAL }) };
+    let pause = if peering.restart_if_stuck(server, &world).await {
+        BUSY_INTERVAL
+    } else if is_healthy {
+        IDLE_INTERVAL
+    } else {
+        UNHEALTHY_INTERVAL
+    };
+
+    let Some(step) = plan::next(&world) else { return Ok(pause) };
     match step.action {
         Action::Wait => return Ok(BUSY_INTERVAL),
         Action::Store(spec) => stored::store(client, *spec, Some(&version)).await?,
