@@ -166,6 +166,20 @@ def memory_bytes(cluster, program):
     return max(int(status.split("RssAnon:")[1].split()[0]) << 10 for status in statuses)
 
 
+def store_bytes(machine):
+    """The size of a monitor's store. While a compaction runs, it has both the old and the new files."""
+
+    def size():
+        return sum(file.stat().st_size for file in machine.data_dir.glob("agent/storage/daemons/*/store.db/*.sst"))
+
+    def settled_size():
+        before = size()
+        time.sleep(1)
+        return size() == before and before
+
+    return wait_until(f"the store on {machine.name} has stopped changing", settled_size)
+
+
 def measure_at_rest(cluster):
     """Waits until Ceph has pruned what it should, and returns the sizes that must stay flat."""
 
@@ -186,11 +200,10 @@ def measure_at_rest(cluster):
 
     wait_until("maps, snapshots and the blocklist are pruned", is_pruned, 600)
     cluster.ceph("ceph", "tell", "mon.*", "compact")
-    stores = [machine.data_dir.glob("agent/storage/daemons/*/store.db/*.sst") for machine in cluster.machines]
     programs = ["ceph-mon", "ceph-mgr", "ceph-osd", "/var/lib/ceph/bin/bridge.py"]
 
     return {
-        "store": max(sum(file.stat().st_size for file in files) for files in stores),
+        "store": max(map(store_bytes, cluster.machines)),
         "map": len(cluster.ceph("ceph", "osd", "dump", "--format=json")),
         "query": len(cluster.ceph("ceph", "pg", "1.0", "query")),
         "objects": ceph_json(cluster, "df")["pools"][0]["stats"]["objects"],
