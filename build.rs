@@ -1,4 +1,4 @@
-//! Sets `SKIFF_VERSION`, the version and the commit, and enables the simulations in dev builds.
+//! Sets `SKIFF_VERSION`, the version and the commit, and the options of dev builds.
 
 use std::process::Command;
 
@@ -6,6 +6,8 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     if std::env::var("PROFILE").as_deref() == Ok("debug") {
         println!("cargo:rustc-cfg=simulation");
+        // Relocating the unoptimized binary is most of the cost of starting it, and tests start it thousands of times.
+        println!("cargo:rustc-link-arg-bins=-no-pie");
     }
 
     let commit = commit().unwrap_or_else(|| "unknown".into());

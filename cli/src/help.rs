@@ -81,12 +81,16 @@ fn examples() -> impl Iterator<Item = &'static str> {
 
 /// Adds its examples to `command`, which is invoked as `path`, and to each of its subcommands.
 pub fn with_examples(command: Command, path: &str) -> Command {
+    with_examples_from(&examples().collect::<Vec<_>>(), command, path)
+}
+
+fn with_examples_from(candidates: &[&str], command: Command, path: &str) -> Command {
     let is_own = |line: &&str| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
-    let own_examples: Vec<_> = examples().filter(is_own).collect();
+    let own_examples: Vec<_> = candidates.iter().copied().filter(is_own).collect();
 
     let command = command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
-        with_examples(subcommand, &path)
+        with_examples_from(&own_examples, subcommand, &path)
     });
 
     match own_examples.is_empty() {
