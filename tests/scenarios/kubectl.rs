@@ -73,6 +73,7 @@ impl<'l> Kubectl<'l> {
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.env("KUBECONFIG", self.local.dir.join("kubeconfig")).current_dir(&self.local.dir);
+        command.env("KUBECACHEDIR", self.local.dir.join("kubectl-cache"));
         // A scenario writes this script before it runs `kubectl edit`.
         command.env("KUBE_EDITOR", self.local.dir.join("editor"));
         command.args(["--namespace", &self.namespace]).args(words(line)).stdin(Stdio::null());

@@ -44,6 +44,7 @@ impl Client {
     fn command(&self, local: &Local, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(words).envs(self.env.iter().copied()).env("KUBECONFIG", local.dir.join("kubeconfig"));
+        command.env("KUBECACHEDIR", local.dir.join("kubectl-cache"));
         command
     }
 
@@ -96,7 +97,10 @@ impl Read for Lines {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         while self.ready.len() < buffer.len() {
             self.line += 1;
-            self.ready.extend_from_slice(format!("{:0>63}\n", self.line).as_bytes());
+            // The formatter would pad one character at a time, which is slow for 100 MiB.
+            let number = format!("{}\n", self.line);
+            self.ready.extend_from_slice(&[b'0'; 64][number.len()..]);
+            self.ready.extend_from_slice(number.as_bytes());
         }
         let count = buffer.len().min(self.left);
         buffer[..count].copy_from_slice(&self.ready[..count]);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that must happen.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const INTERVAL: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The result of one check. `false`, `None` and an error all mean "not yet", and a timeout reports the last error.
 pub trait Outcome {
@@ -64,7 +65,8 @@ impl Wait {
         }
     }
 
-    /// Like [`until`](Self::until), for a check that blocks.
+    /// Like [`until`](Self::until), for a check that blocks. Many of these start a program, so a slow check gets an
+    /// equally long pause, which leaves a busy machine to the work that the test waits for.
     pub fn until_blocking<O: Outcome>(
         self,
         what: &str,
@@ -72,10 +74,11 @@ impl Wait {
     ) -> anyhow::Result<O::Value> {
         let begun = Instant::now();
         loop {
+            let check_begun = Instant::now();
             if let Some(value) = self.evaluate(what, begun, check())? {
                 return Ok(value);
             }
-            std::thread::sleep(self.interval);
+            std::thread::sleep(check_begun.elapsed().min(BACKOFF_MAX).max(self.interval));
         }
     }
 
