@@ -76,7 +76,7 @@ def run_suite(stages: list[Stage], logs: Path) -> list[Result]:
         if result.failed:
             print(f"== The end of {logs}/{result.name}.log", *lines[-LOG_TAIL_LINES:], sep="\n")
         elif result.skipped:
-            print(*(line for line in lines if line.startswith("SKIPPED") or line.endswith("ignored")), sep="\n")
+            print(*(line for line in lines if line.startswith("SKIPPED")), sep="\n")
 
     return results
 

@@ -12,6 +12,8 @@ LONG = "test(/(^|::)long::/)"
 ALONE = "test(/(^|::)alone::/)"
 RECORDED = "(test(/(^|::)recorded::/) and kind(test))"
 IN_PROCESS = f"({RECORDED} and not binary(=scenarios))"
+# These test one crate against the kernel or a real client, and start no cluster.
+COMPONENTS = "(not package(=skiff))"
 # tests/other-kernel/tests runs the first on a kernel with SCTP. The second is a measurement.
 NEVER = "test(=sctp::associations_are_forwarded_or_rejected) or test(=kv::footprint::a_million_keys)"
 # For the commands that have no time limit of their own. SIGINT lets the demo remove its cluster.
@@ -69,22 +71,24 @@ class Planner:
         return Part(name, (*command, *parallel, *map(str, paths)))
 
     def default_suite(self) -> list[Stage]:
-        """Failover tests mostly wait, and no other cluster may run beside them. The unit tests use that time."""
+        """Failover tests mostly wait, and no other cluster may run beside them. Tests without one use that time."""
+        elsewhere = f"({ALONE} or {IN_PROCESS} or {LONG})"
+
         unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
         recorded = self.nextest("recorded", "only", f"{IN_PROCESS} and not {LONG}", self.cpus)
         runner = Part(
             "runner", (*TIME_LIMIT, self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner")
         )
-        doc = Part("doc", (*TIME_LIMIT, "cargo", "test", "--locked", "--workspace", "--doc"))
-        others = [recorded, runner, doc] if self.has_recordings else [runner, doc]
-        background = [[in_background(unit)], [in_background(part) for part in others]]
+        others = [recorded, runner] if self.has_recordings else [runner]
+        components = self.nextest("system-components", "only", f"{COMPONENTS} and not {elsewhere}", self.cpus)
+        background = [[in_background(unit)], [*map(in_background, others), components]]
 
         alone = [
             Part("demo", (*TIME_LIMIT, f"{self.target}/debug/skiff", "demo", "--no-time-limits")),
             self.nextest("system-alone", "only", f"{ALONE} and not {LONG}", 1),
             self.pytest("machines-alone", [MACHINES], "alone and not long", 1),
         ]
-        system = self.nextest("system", "only", f"not ({ALONE} or {IN_PROCESS} or {LONG})", self.workers + 1)
+        system = self.nextest("system", "only", f"not ({COMPONENTS} or {elsewhere})", self.workers)
         machines = self.pytest("machines", [MACHINES], "not alone and not long", self.workers)
 
         return [[*background, alone], [[system], [machines]]]
@@ -96,7 +100,7 @@ class Planner:
             return suite
 
         def is_named(part: Part) -> bool:
-            return part.name in names or part.name.removesuffix("-alone") in names
+            return part.name in names or part.name.partition("-")[0] in names
 
         stages = [[[part for part in lane if is_named(part)] for lane in stage] for stage in suite]
         for name in names:

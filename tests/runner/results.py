@@ -4,8 +4,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-# The closing lines of nextest, pytest and `cargo test`.
-CLOSING_LINE = re.compile(r"^ +Summary \[.*|^=+ .* in [\d.]+s.*|^test result:.*", re.MULTILINE)
+# The closing lines of nextest and pytest.
+CLOSING_LINE = re.compile(r"^ +Summary \[.*|^=+ .* in [\d.]+s.*", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -20,7 +20,7 @@ class Result:
     def row(self) -> str:
         verdict = "FAILED" if self.failed else "ok"
         cpu = "?" if self.cpu_s is None else f"{self.cpu_s:.0f}"
-        return f"{verdict:<6} {self.name:<16} {self.passed + self.failed:>5} tests {self.wall_s:>5.0f} s wall {cpu:>5} s CPU"
+        return f"{verdict:<6} {self.name:<17} {self.passed + self.failed:>5} tests {self.wall_s:>5.0f} s wall {cpu:>5} s CPU"
 
 
 def count_tests(log: str, exit_code: int) -> tuple[int, int, int]:
@@ -34,7 +34,7 @@ def count_tests(log: str, exit_code: int) -> tuple[int, int, int]:
 
     failed = count("failed|errors?|timed out", lines)
     # What nextest calls skipped belongs to another part.
-    skipped = count("skipped|ignored", [line for line in lines if "Summary" not in line])
+    skipped = count("skipped", [line for line in lines if "Summary" not in line])
 
     return count("passed", lines), max(failed, int(exit_code != 0)), skipped
 

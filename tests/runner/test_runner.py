@@ -14,11 +14,6 @@ from runner.results import Result, count_tests
         ("     Summary [ 1.2s] 9 tests run: 6 passed, 2 failed, 1 timed out, 70 skipped", 100, (6, 3, 0)),
         ("=== 3 passed, 1 skipped, 400 deselected in 61.00s (0:01:01) ===", 0, (3, 0, 1)),
         ("=== 1 failed, 3 passed, 2 errors in 5.00s ===", 1, (3, 3, 0)),
-        (
-            "test result: ok. 2 passed; 0 failed; 1 ignored\ntest result: ok. 1 passed; 0 failed; 0 ignored",
-            0,
-            (3, 0, 1),
-        ),
         # Interrupted, or nothing was selected.
         ("=== 3 passed in 5.00s ===", 2, (3, 1, 0)),
         ("     Summary [ 0.0s] 0 tests run: 0 passed, 70 skipped", 4, (0, 1, 0)),

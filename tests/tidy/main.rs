@@ -91,6 +91,29 @@ fn has_module_header(text: &str) -> bool {
     docs.iter().flat_map(|line| line.split_whitespace()).count() > 3
 }
 
+/// Rustdoc takes half a second for each library, even to find no example.
+#[test]
+fn libraries_have_no_doctests() {
+    let tree = Tree::read();
+    let mut faults = Vec::new();
+
+    for package in &tree.packages {
+        if package.folder.join("src/lib.rs").exists() && !package.manifest.contains("doctest = false") {
+            faults.push(format!("{}: set `doctest = false` under [lib]", package.folder.display()));
+        }
+    }
+
+    for file in tree.files.values() {
+        let lines = file.text.lines().map(str::trim_start);
+        let fences = lines.filter_map(|line| line.strip_prefix("/// ```").or(line.strip_prefix("//! ```")));
+        if fences.step_by(2).any(|language| language != "text") {
+            faults.push(format!("{}: no test runs its example: make it a unit test, or mark it as `text`", file.path));
+        }
+    }
+
+    assert_no_faults(faults);
+}
+
 #[test]
 fn every_file_is_part_of_a_crate() {
     let tree = Tree::read();
