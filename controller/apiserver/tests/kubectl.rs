@@ -127,9 +127,23 @@ impl Kubectl {
         Ok(tokio::time::timeout(COMMAND_MAX, both).await??)
     }
 
+    /// Over WebSocket, kubectl discards output that arrives before it has created its streams. Without stdin, a server
+    /// cannot know when that is, so a command that reports such a loss is repeated.
+    async fn run_without_loss(&self, line: &str, input: &str) -> anyhow::Result<Output> {
+        const ATTEMPTS_MAX: usize = 10;
+
+        for _ in 1..ATTEMPTS_MAX {
+            let output = self.run(line, input).await?;
+            if !input.is_empty() || !String::from_utf8_lossy(&output.stderr).contains("Unknown stream id") {
+                return Ok(output);
+            }
+        }
+        self.run(line, input).await
+    }
+
     /// Runs a command with stdin, and checks its exit code and that stdout and stderr contain the expected text.
     async fn check(&self, line: &str, input: &str, expect: &str, errors: &str, code: i32) -> anyhow::Result<()> {
-        let output = self.run(line, input).await?;
+        let output = self.run_without_loss(line, input).await?;
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         let fits = out.contains(expect) && err.contains(errors) && output.status.code() == Some(code);
         let head: String = out.chars().take(2000).collect();
