@@ -24,10 +24,11 @@ pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 ROUNDS = int(os.environ.get("SKIFF_ROUNDS", "3"))
 LEDGER_PORT = 7000
-# The ledger closes the connection once it has the number.
+# The ledger closes the connection once it has the number. BusyBox closes the proxy's after each script, but leaves the
+# header to the script. Without it, the proxy may send the next write on that connection.
 WRITE_SCRIPT = f"""#!/bin/sh
 [ "$(echo "$QUERY_STRING" | nc {GATEWAY} {LEDGER_PORT})" = stored ] || exit 1
-printf 'Content-Length: 0\\r\\n\\r\\n'
+printf 'Connection: close\\r\\nContent-Length: 0\\r\\n\\r\\n'
 """
 
 
