@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skiff_cli::commands::cluster::LocalCluster;
-use skiff_test_support::Wait;
+use skiff_test_support::{Wait, reserve_port};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
@@ -73,17 +73,12 @@ pub fn joining(local: &Local) -> anyhow::Result<()> {
     expect("an agent's token at a server", &stderr?, &["agent's token", "skiff token create --server"])
 }
 
-/// A port of 127.0.0.1 that is free now.
-fn free_port() -> anyhow::Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
-
 /// Errors that prevent a server from starting.
 pub fn servers(local: &Local) -> anyhow::Result<()> {
     let data = local.dir.join("refused");
     let data_dir = data.to_str().context("a plain path")?.to_owned();
     let server = |port: u16, more: &[&str]| -> anyhow::Result<Child> {
-        let (listen, peer) = (format!("127.0.0.1:{port}"), free_port()?.to_string());
+        let (listen, peer) = (format!("127.0.0.1:{port}"), reserve_port()?.to_string());
         let mut args = vec!["server", "--name", "refused", "--data-dir", &data_dir, "--no-agent"];
         args.extend(["--listen", &listen, "--peer-port", &peer]);
         args.extend(more);
@@ -93,18 +88,18 @@ pub fn servers(local: &Local) -> anyhow::Result<()> {
     let address = taken.local_addr()?;
     expect("a port taken", &error_output(server(address.port(), &[])?)?, &[&address.to_string(), "another server"])?;
 
-    let clash = error_output(server(free_port()?, &["--cluster-cidr", "10.43.0.0/17"])?)?;
+    let clash = error_output(server(reserve_port()?, &["--cluster-cidr", "10.43.0.0/17"])?)?;
     expect("ranges that overlap each other", &clash, &["10.43.0.0/17", "10.43.0.0/16", "--cluster-cidr"])?;
     // This machine has a route to the local cluster's nodes.
     let subnet = local.cluster()?.host.subnet().to_string();
-    let clash = error_output(server(free_port()?, &["--cluster-cidr", &subnet])?)?;
+    let clash = error_output(server(reserve_port()?, &["--cluster-cidr", &subnet])?)?;
     expect("a range that this machine uses", &clash, &[&subnet, "route", "--cluster-cidr"])?;
-    let nonsense = error_output(server(free_port()?, &["--service-cidr", "10.43.0.0"])?)?;
+    let nonsense = error_output(server(reserve_port()?, &["--service-cidr", "10.43.0.0"])?)?;
     expect("an invalid CIDR", &nonsense, &["--service-cidr", "10.43.0.0"])?;
     ensure!(!data.join("server/ca.key").exists(), "a rejected server created a cluster");
 
     // A directory that belongs to another cluster.
-    let child = server(free_port()?, &[])?;
+    let child = server(reserve_port()?, &[])?;
     let identity = data.join("server/store/identity");
     let kubeconfig = data.join("server/admin.kubeconfig");
     let founded = wait_until("a cluster is founded", || Ok(identity.exists() && kubeconfig.exists()));
@@ -112,11 +107,11 @@ pub fn servers(local: &Local) -> anyhow::Result<()> {
     let said = text(&child.wait_with_output()?.stderr);
     founded.with_context(|| format!("server output: {said}"))?;
     let token = local.run(&["token", "create", "--server"])?.trim().to_owned();
-    let other = error_output(server(free_port()?, &["--join", "127.0.0.1:1", "--token", &token])?)?;
+    let other = error_output(server(reserve_port()?, &["--join", "127.0.0.1:1", "--token", &token])?)?;
     expect("the directory of another cluster", &other, &[&data_dir, "another cluster", "--data-dir"])?;
 
     std::fs::write(&identity, record(b"999 1 1"))?;
-    let newer = error_output(server(free_port()?, &[])?)?;
+    let newer = error_output(server(reserve_port()?, &[])?)?;
     expect("a directory of a newer version", &newer, &["newer version", "999"])?;
     std::fs::remove_dir_all(&data)?;
 

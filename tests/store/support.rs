@@ -6,10 +6,9 @@ use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::kv_client::KvClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 pub use skiff_test_support::until;
-use skiff_test_support::{TempDir, temp_dir};
+use skiff_test_support::{TempDir, reserve_port, temp_dir};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
@@ -22,8 +21,6 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Timeout for every command and wait.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Below the ephemeral port range, so client connections never occupy these.
-const PORTS: std::ops::Range<u16> = 21_000..32_000;
 
 pub type TestFuture = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 /// A test's name and function.
@@ -43,17 +40,7 @@ pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
 
 /// An unused loopback address, which stays reserved while this process runs, also across a server's restart.
 pub fn free_address() -> anyhow::Result<String> {
-    static RESERVATIONS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
-
-    // The UDP port of the same number is the reservation, which tests in other processes respect.
-    for port in PORTS {
-        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            RESERVATIONS.lock().unwrap().push(reservation);
-            return Ok(format!("127.0.0.1:{port}"));
-        }
-    }
-    bail!("no port is free")
+    Ok(format!("127.0.0.1:{}", reserve_port()?))
 }
 
 /// A temporary directory, removed on drop.

@@ -45,16 +45,19 @@ impl ProcessUsage {
     }
 }
 
-fn free_port() -> anyhow::Result<u16> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a free port")?;
-    Ok(listener.local_addr()?.port())
+/// Returns two ports, which differ because both are bound at once.
+fn free_ports() -> std::io::Result<(u16, u16)> {
+    let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let second = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+
+    Ok((first.local_addr()?.port(), second.local_addr()?.port()))
 }
 
 impl BenchServer {
     /// Creates `dir`, bootstraps a cluster in it, and returns when the server responds.
     pub async fn start(dir: &Path) -> anyhow::Result<BenchServer> {
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
-        let (port, peer_port) = (free_port()?, free_port()?);
+        let (port, peer_port) = free_ports().context("finding free ports")?;
         let log_path = dir.join("server.log");
         let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
         let own = skiff_daemon::process::binary().context("finding this binary")?;

@@ -1,5 +1,5 @@
 //! What the tests of all crates share: waiting for a state, prerequisites, comparisons with recordings, seeded random
-//! numbers and temporary directories.
+//! numbers, ports and temporary directories.
 //!
 //! This crate depends on no other crate of the workspace, so every layer can use it as a dev-dependency.
 
@@ -7,12 +7,14 @@
 
 mod clock;
 mod differences;
+mod ports;
 mod prerequisites;
 mod random;
 mod wait;
 
 pub use clock::with_stopped_clock;
 pub use differences::Comparison;
+pub use ports::reserve_port;
 pub use prerequisites::{require_dir, require_program, require_root, require_variable};
 pub use random::Random;
 pub use tempfile::TempDir;

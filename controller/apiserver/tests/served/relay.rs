@@ -167,7 +167,7 @@ async fn slow_response_streams_and_ends_with_client() -> anyhow::Result<()> {
 #[tokio::test]
 async fn reports_why_backend_is_unreachable() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
-    let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let free = skiff_test_support::reserve_port()?;
     let refused = RawRequest::get(&format!("/api/v1/namespaces/default/pods/web:{free}/proxy/")).send(&cluster).await?;
     assert_eq!(refused.code, 503, "{}", refused.text());
     let message = refused.json()["message"].as_str().unwrap_or_default().to_owned();

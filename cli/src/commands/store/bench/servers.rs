@@ -41,14 +41,19 @@ pub struct Server {
     started: Option<(Member, Child)>,
 }
 
-fn free_port() -> anyhow::Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+/// Returns a client port and a peer port for each member.
+fn free_ports(count: usize) -> anyhow::Result<Vec<(u16, u16)>> {
+    // All listeners stay open until the last one is bound, or the kernel could return a port twice.
+    let bind = || TcpListener::bind("127.0.0.1:0");
+    let listeners = (0..count).map(|_| Ok((bind()?, bind()?))).collect::<anyhow::Result<Vec<_>>>()?;
+
+    listeners.iter().map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port()))).collect()
 }
 
 /// Configures `count` members of one cluster, with data directories in `parent_dir`, without starting them.
 pub fn members(server_kind: &ServerKind, count: usize, parent_dir: &Path) -> anyhow::Result<Vec<Member>> {
     let kind = if *server_kind == ServerKind::Skiff { "skiff" } else { "etcd" };
-    let ports: Vec<_> = (0..count).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
+    let ports = free_ports(count)?;
     let name = |index: usize| format!("m{index}");
     let cluster: Vec<_> = ports.iter().enumerate().map(|(index, (_, peer))| (name(index), *peer)).collect();
 

@@ -3,7 +3,6 @@
 use crate::support::{Member, StartOptions, Test, ctl, ensure_eq, holds, temp_dir, until};
 use anyhow::{Context as _, ensure};
 use skiff_etcd::EtcdSettings;
-use std::net::TcpListener;
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
@@ -203,7 +202,7 @@ async fn cluster() -> anyhow::Result<()> {
     })
     .await?;
     // A dead endpoint is skipped, and reported by commands that query every endpoint.
-    let dead = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let dead = format!("127.0.0.1:{}", skiff_test_support::reserve_port()?);
     let some = format!("{dead},{}", two.endpoint);
     ensure_eq(&ctl(&some, &["--command-timeout=10s", "put", "a", "1"], "").await?, "OK\n")?;
     ensure_eq(&ctl(&some, &["--command-timeout=10s", "get", "a", "--print-value-only"], "").await?, "1\n")?;
