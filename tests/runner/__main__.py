@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,7 +19,18 @@ from runner.stages import interrupt, interrupted, invoking_user, run_stages
 RECORDINGS = ROOT.parent / "shared/kubernetes"
 LOG_TAIL_LINES = 400
 # These would let a failing test pass, or leave tests out.
-WEAKENING_VARIABLES = ("PYTEST_ADDOPTS", "NEXTEST_RETRIES", "NEXTEST_NO_TESTS", "SKIFF_BLESS", "SKIFF_GOLDEN_ONLY")
+WEAKENING_VARIABLES = (
+    "PYTEST_ADDOPTS",
+    "NEXTEST_RETRIES",
+    "NEXTEST_NO_TESTS",
+    "SKIFF_BLESS",
+    "SKIFF_GOLDEN_ONLY",
+    "PYTHONOPTIMIZE",
+)
+# These replay one seed or shorten a test, and are easily left set in a shell.
+NARROWING_VARIABLE = re.compile(
+    r"SKIFF_(SIM_.*|.*(SEEDS?|SECONDS|STEPS|OPERATIONS|COUNT|ONLY|KINDS)|SEQUENCES|KILLS|CUTS|ROUNDS|FAULTS|YEAR)"
+)
 
 
 def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
@@ -81,11 +93,13 @@ def run_suite(stages: list[Stage], logs: Path) -> list[Result]:
     return results
 
 
-def run_shards(shards: dict[str, list[Stage]], logs: Path, digest: str | None, may_resume: bool) -> list[Result]:
+def run_shards(shards: dict[str, list[Stage]], target: Path, digest: str | None, may_resume: bool) -> list[Result]:
     """`digest` is that of the built source. Without one, the shards are incomplete and no pass is remembered."""
     os.environ["SKIFF_LONG"] = "1"
     os.environ.setdefault("SKIFF_FUZZ_SECONDS", "60")
     inputs = f"{digest} {resume.settings_digest()}"
+    built = resume.build_times(target)
+    logs = target / "test-logs"
 
     results = []
     for name, stages in shards.items():
@@ -102,8 +116,8 @@ def run_shards(shards: dict[str, list[Stage]], logs: Path, digest: str | None, m
         if interrupted.is_set():
             break
 
-        # The Python tests are read as they run, so an edit meanwhile changes what passed.
-        if digest == resume.source_digest():
+        # Tests and programs are read as they run, so an edit or a build meanwhile changes what passed.
+        if digest == resume.source_digest() and built == resume.build_times(target):
             resume.save(record, inputs, latest)
 
     return results
@@ -118,6 +132,7 @@ def main() -> int:
         return 0
 
     prepare_environment(options.target)
+    narrowing = sorted(filter(NARROWING_VARIABLE.fullmatch, os.environ))
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
 
@@ -127,7 +142,7 @@ def main() -> int:
     begun = time.monotonic()
     if options.long:
         chosen = {name: with_arguments(stages, extra) for name, stages in planner.select_long(options.names).items()}
-        results = run_shards(chosen, logs, None if extra else options.digest, may_resume=not options.names)
+        results = run_shards(chosen, options.target, None if extra else options.digest, may_resume=not options.names)
     else:
         results = run_suite(with_arguments(planner.select(options.names), extra), logs)
 
@@ -139,6 +154,10 @@ def main() -> int:
     print(*(result.row() for result in results), sep="\n")
     if not has_recordings:
         print("Skipped: the comparisons with recordings, because SKIFF_GOLDEN is not set (see CONTRIBUTING.md).")
+    if narrowing:
+        print(f"Warning: some tests ran other cases than usual. To run the usual ones, unset {' '.join(narrowing)}.")
+    if not any(result.passed or result.failed for result in results):
+        print("No test ran: check the names and the filter.")
     print(totals(results))
 
     is_failed = any(result.failed for result in results) or not any(result.passed for result in results)

@@ -4,6 +4,7 @@ import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 ROOT = Path(__file__).resolve().parents[2]
 MACHINES = ROOT / "tests/machines"
@@ -26,6 +27,8 @@ class Part:
 
     name: str
     command: tuple[str, ...]
+    # A command without a framework is one test.
+    framework: Literal["nextest", "pytest"] | None = None
     needs_root: bool = True
     # With the caller's own filter, some parts have no test.
     may_be_empty: bool = False
@@ -38,7 +41,7 @@ Stage = list[Lane]
 
 def in_background(part: Part) -> Part:
     """The same part at a low priority and without root."""
-    return Part(part.name, ("nice", "-n", "5", *part.command), needs_root=False)
+    return dataclasses.replace(part, command=("nice", "-n", "5", *part.command), needs_root=False)
 
 
 @dataclass(frozen=True)
@@ -63,12 +66,12 @@ class Planner:
             f"--filterset=({selection}) and not ({excluded})",
             f"--test-threads={workers}",
         )
-        return Part(name, command)
+        return Part(name, command, "nextest")
 
     def pytest(self, name: str, paths: Sequence[Path], marks: str, workers: int) -> Part:
         parallel = (f"--numprocesses={workers}", "--dist=loadgroup") if workers > 1 else ()
         command = (self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "-v", "-rfEs", "--long", "-m", marks)
-        return Part(name, (*command, *parallel, *map(str, paths)))
+        return Part(name, (*command, *parallel, *map(str, paths)), "pytest")
 
     def default_suite(self) -> list[Stage]:
         """Failover tests mostly wait, and no other cluster may run beside them. Tests without one use that time."""
@@ -76,9 +79,8 @@ class Planner:
 
         unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
         recorded = self.nextest("recorded", "only", f"{IN_PROCESS} and not {LONG}", self.cpus)
-        runner = Part(
-            "runner", (*TIME_LIMIT, self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner")
-        )
+        pytest = (self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider")
+        runner = Part("runner", (*TIME_LIMIT, *pytest, "tests/runner"), "pytest")
         others = [recorded, runner] if self.has_recordings else [runner]
         components = self.nextest("system-components", "only", f"{COMPONENTS} and not {elsewhere}", self.cpus)
         background = [[in_background(unit)], [*map(in_background, others), components]]
@@ -110,7 +112,7 @@ class Planner:
         return stages
 
     def select_long(self, names: Sequence[str]) -> dict[str, list[Stage]]:
-        """The named shards, or all. Any other name is that of a part or a Rust test program, with its long tests."""
+        """The named shards, or all. `machines`, `system` and a Rust test program run with their long tests."""
         shards = self.shards()
         chosen = {}
         for name in names or shards:
@@ -118,6 +120,8 @@ class Planner:
                 chosen[name] = shards[name]
             elif name == "machines":
                 chosen |= {name: self.select([name])} | {topic: shards[topic] for topic in machine_shards()}
+            elif name == "system":
+                chosen |= {name: self.select([name])} | {shard: shards[shard] for shard in rust_shards()}
             elif name in self.part_names():
                 chosen[name] = self.select([name])
             else:
@@ -132,26 +136,31 @@ class Planner:
         """The long suite: the default suite, the long Rust tests, and the long tests of each topic of the machines."""
         shards = {"default": self.default_suite()}
 
-        store = "binary(=store_faults) or binary(=etcdctl)"
-        simulations = "binary(=sim) or binary(=simulation)"
-        rust = {
-            "scenarios": "binary(=scenarios)",
-            "store": store,
-            "simulations": simulations,
-            "rust": f"not (binary(=scenarios) or {store} or {simulations})",
-        }
-        for name, programs in rust.items():
+        for name, programs in rust_shards().items():
             shards[name] = [[[self.nextest(name, "all", f"{LONG} and ({programs})", self.cpus)]]]
 
         for name, one in machine_shards().items():
             assert name not in shards, f"rename the topic {name}: a shard has that name"
             pytest = self.pytest(name, one.paths, "long", 1)
-            shards[name] = [[[Part(name, ("env", *one.variables, *pytest.command, "-k", one.keyword))]]]
+            shards[name] = [[[Part(name, ("env", *one.variables, *pytest.command, "-k", one.keyword), "pytest")]]]
 
         other_kernel = ("tests/other-kernel/run", f"{self.target}/debug/skiff", f"{self.target}/tools/other-kernel")
         shards["other-kernel"] = [[[Part("other-kernel", other_kernel)]]]
 
         return shards
+
+
+def rust_shards() -> dict[str, str]:
+    """The test programs of each shard of long Rust tests, as a nextest filter."""
+    store = "binary(=store_faults) or binary(=etcdctl)"
+    simulations = "binary(=sim) or binary(=simulation)"
+
+    return {
+        "scenarios": "binary(=scenarios)",
+        "store": store,
+        "simulations": simulations,
+        "rust": f"not (binary(=scenarios) or {store} or {simulations})",
+    }
 
 
 @dataclass(frozen=True)

@@ -4,8 +4,12 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-# The closing lines of nextest and pytest.
-CLOSING_LINE = re.compile(r"^ +Summary \[.*|^=+ .* in [\d.]+s.*", re.MULTILINE)
+from runner.plan import Part
+
+# The closing lines of nextest, pytest and `pytest -q`.
+CLOSING_LINE = re.compile(r"^ +Summary \[.*|^(?:=+|\d+ (?:passed|failed|skipped),?) .*\bin [\d.]+s.*", re.MULTILINE)
+# The exit code when no test matches.
+NO_TESTS = {"nextest": 4, "pytest": 5}
 
 
 @dataclass(frozen=True)
@@ -23,20 +27,27 @@ class Result:
         return f"{verdict:<6} {self.name:<17} {self.passed + self.failed:>5} tests {self.wall_s:>5.0f} s wall {cpu:>5} s CPU"
 
 
-def count_tests(log: str, exit_code: int) -> tuple[int, int, int]:
-    """The numbers of passed, failed and skipped tests. A command without a closing line is one test."""
-    lines = CLOSING_LINE.findall(log)
-    if not lines:
+def count_tests(part: Part, log: str, exit_code: int) -> tuple[int, int, int]:
+    """The numbers of passed, failed and skipped tests."""
+    if part.framework is None:
         return int(exit_code == 0), int(exit_code != 0), 0
+    if part.may_be_empty and exit_code == NO_TESTS[part.framework]:
+        return 0, 0, 0
+
+    lines = CLOSING_LINE.findall(log)
 
     def count(words: str, within: Sequence[str]) -> int:
         return sum(int(number) for line in within for number in re.findall(rf"(\d+) (?:{words})\b", line))
 
+    passed = count("passed", lines)
     failed = count("failed|errors?|timed out", lines)
     # What nextest calls skipped belongs to another part.
     skipped = count("skipped", [line for line in lines if "Summary" not in line])
 
-    return count("passed", lines), max(failed, int(exit_code != 0)), skipped
+    # The exit code is also 0 if a test ends the framework's process, or if every test is skipped.
+    is_complete = exit_code == 0 and bool(lines) and (passed > 0 or part.may_be_empty)
+
+    return passed, max(failed, int(not is_complete)), skipped
 
 
 def totals(results: Sequence[Result]) -> str:

@@ -16,10 +16,19 @@ def source_digest() -> str:
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     digest = hashlib.sha256()
     for name in sorted(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")):
-        if (ROOT / name).is_file():
-            digest.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
+        path = ROOT / name
+        if path.is_file():
+            digest.update(f"{name} {path.stat().st_mode}".encode() + hashlib.sha256(path.read_bytes()).digest())
 
     return digest.hexdigest()
+
+
+def build_times(target: Path) -> list[int]:
+    """When the binary and each test program were last built."""
+    programs = json.loads((target / "nextest/binaries.json").read_text())["rust-binaries"].values()
+    paths = [target / "debug/skiff", *(Path(program["binary-path"]) for program in programs)]
+
+    return [path.stat().st_mtime_ns for path in paths if path.exists()]
 
 
 def settings_digest() -> str:

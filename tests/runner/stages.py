@@ -13,9 +13,6 @@ from runner.cpu import CpuClock
 from runner.plan import ROOT, Lane, Part, Stage
 from runner.results import Result, count_tests
 
-# The exit codes of nextest and pytest when no test matches.
-NO_TESTS = (4, 5)
-
 interrupted = threading.Event()
 _running: set[subprocess.Popen[bytes]] = set()
 
@@ -64,10 +61,8 @@ def run_part(part: Part, logs: Path) -> Result:
     _running.add(process)
     exit_code = process.wait()
     _running.remove(process)
-    if part.may_be_empty and exit_code in NO_TESTS:
-        exit_code = 0
 
-    counts = count_tests(path.read_text(errors="replace"), exit_code)
+    counts = count_tests(part, path.read_text(errors="replace"), exit_code)
     result = Result(part.name, *counts, time.monotonic() - begun, clock.stop())
     print(result.row(), flush=True)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from runner import resume
-from runner.plan import MACHINES, machine_shards
+from runner.plan import MACHINES, Part, Planner, machine_shards, rust_shards
 from runner.results import Result, count_tests
 
 
@@ -17,13 +17,40 @@ from runner.results import Result, count_tests
         # Interrupted, or nothing was selected.
         ("=== 3 passed in 5.00s ===", 2, (3, 1, 0)),
         ("     Summary [ 0.0s] 0 tests run: 0 passed, 70 skipped", 4, (0, 1, 0)),
-        # A command without a test runner.
-        ("all 31 checks passed", 0, (1, 0, 0)),
+        ("3 passed in 5.00s", 0, (3, 0, 0)),
+        ("3 passed, 1 skipped in 5.00s", 0, (3, 0, 1)),
+        ("=== 3 skipped in 5.00s ===", 0, (0, 1, 3)),
+        # A test ended the framework's process.
+        ("test_one.py::test_exit ", 0, (0, 1, 0)),
         ("", -9, (0, 1, 0)),
     ],
 )
 def test_closing_lines_are_counted(log, exit_code, counts):
-    assert count_tests(log, exit_code) == counts
+    framework = "nextest" if "Summary" in log else "pytest"
+
+    assert count_tests(Part("part", (), framework), log, exit_code) == counts
+
+
+@pytest.mark.parametrize(
+    ("framework", "exit_code", "counts"),
+    [
+        ("nextest", 4, (0, 0, 0)),
+        ("pytest", 5, (0, 0, 0)),
+        # An unknown option, or a conftest.py that cannot be imported.
+        ("pytest", 4, (0, 1, 0)),
+        ("pytest", 0, (0, 1, 0)),
+        (None, 0, (1, 0, 0)),
+        (None, 4, (0, 1, 0)),
+    ],
+)
+def test_a_filter_excuses_only_an_empty_selection(framework, exit_code, counts):
+    assert count_tests(Part("part", (), framework, may_be_empty=True), "", exit_code) == counts
+
+
+def test_long_system_includes_the_long_rust_tests(tmp_path):
+    chosen = Planner(tmp_path, "python", 2, has_recordings=False).select_long(["system"])
+
+    assert chosen.keys() == {"system", *rust_shards()}
 
 
 def test_only_a_shard_that_passed_on_this_source_is_resumed(tmp_path):
@@ -40,6 +67,7 @@ def test_only_a_shard_that_passed_on_this_source_is_resumed(tmp_path):
 
 
 def test_every_file_with_long_tests_is_in_a_shard():
-    with_long_tests = {path for path in MACHINES.rglob("test_*.py") if "mark.long" in path.read_text()}
+    files = [*MACHINES.rglob("test_*.py"), *MACHINES.rglob("*_test.py")]
+    with_long_tests = {path for path in files if "mark.long" in path.read_text()}
 
     assert {path for shard in machine_shards().values() for path in shard.paths} == with_long_tests
