@@ -7,11 +7,14 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
 
 /// Frames buffered in each direction.
 const BUFFERED_FRAMES: usize = 32;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A running agent replaces a broken call stream well within this time.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a stream could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -32,22 +35,34 @@ pub struct CallStream {
 /// A handle to cancel a stream on the agent.
 pub struct CancelHandle {
     id: String,
-    agent: mpsc::Sender<Result<pb::Call, tonic::Status>>,
+    /// Weak, because a call stream that was replaced must end, so that an agent that still uses it reconnects.
+    agent: mpsc::WeakSender<Result<pb::Call, tonic::Status>>,
 }
 
 impl CancelHandle {
     /// Cancels the stream out of band, because it may be blocked in both directions.
     pub async fn cancel(self) {
-        let _ = self.agent.send(Ok(pb::Call { id: self.id, kind: None, over: true })).await;
+        let Some(agent) = self.agent.upgrade() else { return };
+        let _ = agent.send(Ok(pb::Call { id: self.id, kind: None, over: true })).await;
     }
 }
 
 /// Frames to the agent, and from it.
 type Frames = (mpsc::Sender<pb::Frame>, mpsc::Receiver<pb::Frame>);
 
+type CallSender = mpsc::Sender<Result<pb::Call, tonic::Status>>;
+
+/// An agent's latest call stream.
+struct Listener {
+    sender: CallSender,
+    /// Set by the first call that finds the stream closed, so that a node that stays down delays callers only once.
+    reconnect_deadline: Option<Instant>,
+}
+
 /// Agents that listen for calls, and calls that wait for their stream.
 pub struct Calls {
-    agents: Mutex<HashMap<String, mpsc::Sender<Result<pb::Call, tonic::Status>>>>,
+    agents: Mutex<HashMap<String, Listener>>,
+    agent_connected: Notify,
     /// By call ID: the node that may open the stream, and the waiting caller.
     waiting: Mutex<HashMap<String, (String, oneshot::Sender<Frames>)>>,
     /// Distinguishes this process's call IDs from those of other servers and earlier runs.
@@ -58,7 +73,13 @@ pub struct Calls {
 impl Default for Calls {
     fn default() -> Self {
         let incarnation = RandomState::new().build_hasher().finish();
-        Calls { agents: Mutex::default(), waiting: Mutex::default(), incarnation, next_call_number: AtomicU64::new(0) }
+        Calls {
+            agents: Mutex::default(),
+            agent_connected: Notify::new(),
+            waiting: Mutex::default(),
+            incarnation,
+            next_call_number: AtomicU64::new(0),
+        }
     }
 }
 
@@ -66,13 +87,30 @@ impl Calls {
     /// Registers an agent's call stream, replacing any earlier one of its node.
     pub fn listen(&self, node: &str) -> mpsc::Receiver<Result<pb::Call, tonic::Status>> {
         let (sender, receiver) = mpsc::channel(64);
-        self.agents.lock().insert(node.to_owned(), sender);
+        self.agents.lock().insert(node.to_owned(), Listener { sender, reconnect_deadline: None });
+        self.agent_connected.notify_waiters();
         receiver
+    }
+
+    /// Returns a node's open call stream. With `may_wait`, an agent that has lost it gets time to reconnect.
+    async fn sender(&self, node: &str, may_wait: bool) -> Option<CallSender> {
+        loop {
+            let connected = self.agent_connected.notified();
+            let deadline = match self.agents.lock().get_mut(node)? {
+                agent if !agent.sender.is_closed() => return Some(agent.sender.clone()),
+                agent if may_wait => *agent.reconnect_deadline.get_or_insert(Instant::now() + RECONNECT_TIMEOUT),
+                _ => return None,
+            };
+
+            tokio::time::timeout_at(deadline, connected).await.ok()?;
+        }
     }
 
     /// Requests a stream from a node.
     pub async fn open(&self, node: &str, kind: pb::call::Kind) -> Result<CallStream, CallError> {
-        let agent = self.agents.lock().get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
+        // Requests to the kubelet API include health checks, which must fail at once.
+        let may_wait = !matches!(kind, pb::call::Kind::Http(_));
+        let agent = self.sender(node, may_wait).await.ok_or_else(|| CallError::NotConnected(node.into()))?;
 
         let number = self.next_call_number.fetch_add(1, Ordering::Relaxed);
         let id = format!("{node}/{:x}/{number}", self.incarnation);
@@ -84,7 +122,8 @@ impl Calls {
             Err(_) => Err(CallError::NotConnected(node.into())),
             Ok(()) => match tokio::time::timeout(OPEN_TIMEOUT, opened).await {
                 Ok(Ok((send, receive))) => {
-                    Ok(CallStream { send, receive, cancel_handle: CancelHandle { id: id.clone(), agent } })
+                    let cancel_handle = CancelHandle { id: id.clone(), agent: agent.downgrade() };
+                    Ok(CallStream { send, receive, cancel_handle })
                 }
                 _ => Err(CallError::Timeout(node.into())),
             },
@@ -111,6 +150,41 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn exec() -> pb::call::Kind {
+        pb::call::Kind::Exec(Default::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_waits_for_reconnection_and_keeps_no_replaced_stream_open() {
+        let calls = Calls::default();
+        drop(calls.listen("a1"));
+
+        let reconnect = async {
+            tokio::time::sleep(RECONNECT_TIMEOUT / 2).await;
+            let mut incoming = calls.listen("a1");
+            let call = incoming.recv().await.unwrap().unwrap();
+            calls.opened("a1", &call.id).unwrap();
+            Ok(incoming)
+        };
+        let (_stream, incoming) = tokio::try_join!(calls.open("a1", exec()), reconnect).unwrap();
+
+        drop(calls.listen("a1"));
+        assert!(incoming.is_closed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_that_stays_down_delays_only_the_first_call() {
+        let calls = Calls::default();
+        drop(calls.listen("a1"));
+
+        let http = pb::call::Kind::Http(pb::Http {});
+        for (node, kind, delay_s) in [("unknown", exec(), 0), ("a1", http, 0), ("a1", exec(), 2), ("a1", exec(), 0)] {
+            let begun = Instant::now();
+            assert!(matches!(calls.open(node, kind).await, Err(CallError::NotConnected(_))));
+            assert_eq!(begun.elapsed().as_secs(), delay_s);
+        }
+    }
 
     /// Only the called node can open the stream, and only once.
     #[tokio::test]
