@@ -161,7 +161,8 @@ fn mark_lost(slice: &EndpointSlice, is_dead: impl Fn(&Endpoint) -> bool, should_
         if should_withdraw {
             // One that is serving but not ready gets no traffic, and keeps its own DNS name.
             let state = endpoint.conditions.get_or_insert_default();
-            state.serving = Some(endpoint.hostname.is_some() && state.ready != Some(false));
+            let is_withdrawn = state.serving == Some(true) && state.terminating != Some(true);
+            state.serving = Some(endpoint.hostname.is_some() && (state.ready != Some(false) || is_withdrawn));
             state.ready = Some(false);
         }
     }
@@ -173,6 +174,7 @@ fn mark_lost(slice: &EndpointSlice, is_dead: impl Fn(&Endpoint) -> bool, should_
 #[cfg(test)]
 mod tests {
     use super::*;
+    use k8s_openapi::api::discovery::v1::EndpointConditions;
     use skiff_json::{Value, json};
     use skiff_proto::fleet::Object;
 
@@ -217,5 +219,25 @@ mod tests {
 
         assert_eq!(after_loss_of_node_1(&[&[1, 2]], LastEndpoints::Stay), ("2".into(), "10.42.1.2".into()));
         assert_eq!(after_loss_of_node_1(&[&[1]], LastEndpoints::Stay), ("1".into(), String::new()));
+    }
+
+    #[test]
+    fn a_healthy_endpoint_keeps_its_dns_name_however_often_it_is_withdrawn() {
+        // Ready, serving and terminating before, and whether it has its name afterwards.
+        for (ready, serving, terminating, has_name) in [
+            (true, true, false, true),
+            (false, true, false, true),
+            (false, false, false, false),
+            (false, true, true, false),
+        ] {
+            let before =
+                EndpointConditions { ready: Some(ready), serving: Some(serving), terminating: Some(terminating) };
+            let endpoint =
+                Endpoint { hostname: Some("db-0".into()), conditions: Some(before.clone()), ..Endpoint::default() };
+            let slice = EndpointSlice { endpoints: Some(vec![endpoint]), ..EndpointSlice::default() };
+
+            let after = mark_lost(&slice, |_| true, true).endpoints.unwrap().remove(0).conditions.unwrap();
+            assert_eq!((after.ready, after.serving), (Some(false), Some(has_name)), "{before:?}");
+        }
     }
 }
