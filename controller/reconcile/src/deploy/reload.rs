@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const ANNOTATION: &str = "skiff.dev/roll-on-config-change";
 /// The annotation of the pod template whose change starts the rollout.
 pub(super) const STAMP: &str = "skiff.dev/config-hash";
+/// An entry of the record, `DIGEST:STAMP`, for a configuration whose stamp was not its digest, such as the one at opt-in.
+/// When that configuration returns, so does its template, and the pods that a failed deploy has left keep running.
+const ORIGIN: &str = "origin";
 
 /// A kind, `ConfigMap` or `Secret`, and a name.
 pub type Source = (&'static str, String);
@@ -65,8 +68,10 @@ pub fn content_hash(kind: &str, object: &Value) -> String {
 /// The workload to write, if any, given each of its sources with its [`content_hash`]. A deleted source rolls nothing,
 /// because new pods might not start without it.
 pub fn plan(workload: &Value, sources: &[(Source, Option<String>)]) -> Option<Value> {
-    let recorded: BTreeMap<String, String> =
+    let stored: BTreeMap<String, String> =
         CONFIG_HASHES.get(workload).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default();
+    let mut recorded = stored.clone();
+    let origin = recorded.remove(ORIGIN);
 
     let mut hashes = BTreeMap::new();
     let mut changed = Vec::new();
@@ -80,17 +85,47 @@ pub fn plan(workload: &Value, sources: &[(Source, Option<String>)]) -> Option<Va
         hashes.insert(key, current);
     }
 
-    if hashes == recorded {
+    let template = &workload["spec"]["template"];
+    let stamp = meta::annotation(template, STAMP).unwrap_or_default();
+    let old_digest = hash(&json!(recorded).to_string());
+    let new_digest = hash(&json!(hashes).to_string());
+
+    let mut next = workload.clone();
+    let origin = if changed.is_empty() {
+        // If another client has replaced the stamp, pods may have started with any configuration.
+        origin.filter(|_| stamp == new_digest)
+    } else {
+        let (new_stamp, origin) = restamp(stamp, origin, &old_digest, new_digest);
+        if new_stamp != stamp {
+            set_stamp(&mut next["spec"]["template"], &new_stamp);
+            cause::set(&mut next, &format!("{} changed", changed.join(", ")));
+        }
+        ROLLBACK.remove(&mut next);
+        origin
+    };
+
+    hashes.extend(origin.map(|origin| (ORIGIN.to_owned(), origin)));
+    if hashes == stored {
         return None;
     }
 
-    let record = json!(hashes).to_string();
-    let mut next = workload.clone();
-    CONFIG_HASHES.set(&mut next, &record);
-    if !changed.is_empty() {
-        meta::set_annotation(&mut next["spec"]["template"], STAMP, &hash(&record));
-        cause::set(&mut next, &format!("{} changed", changed.join(", ")));
-        ROLLBACK.remove(&mut next);
-    }
+    CONFIG_HASHES.set(&mut next, &json!(hashes).to_string());
     Some(next)
+}
+
+/// The stamp and the [`ORIGIN`] after a change of the configuration. An empty stamp is none.
+fn restamp(stamp: &str, origin: Option<String>, old_digest: &str, new_digest: String) -> (String, Option<String>) {
+    match origin.as_deref().and_then(|origin| origin.split_once(':')) {
+        Some((digest, first_stamp)) if digest == new_digest => (first_stamp.to_owned(), None),
+        _ if stamp == old_digest => (new_digest, origin),
+        _ => (new_digest, Some(format!("{old_digest}:{stamp}"))),
+    }
+}
+
+fn set_stamp(template: &mut Value, stamp: &str) {
+    if stamp.is_empty() {
+        meta::remove_annotation(template, STAMP);
+    } else {
+        meta::set_annotation(template, STAMP, stamp);
+    }
 }

@@ -73,6 +73,43 @@ fn only_a_change_of_content_rolls_the_pods() {
 }
 
 #[test]
+fn a_configuration_that_returns_gets_its_template_back() {
+    // Each word is the content of the Secrets at one check. After `!`, a client has just restored the marked template.
+    for (steps, has_marked_template) in [
+        ("a mark b", false),
+        ("a mark b a", true),
+        ("a mark b !a", true),
+        ("a mark b !a b !a", true),
+        ("a b mark c !b", true),
+        ("aa mark ba bb ab !aa", true),
+        ("a b ba mark bb !ba", true),
+        // The pods of the restored template started with `b`.
+        ("a mark b !b a", false),
+    ] {
+        let mut workload = json!({"metadata": {"generation": 1}, "spec": {"template": {"metadata": {}}}});
+        let mut marked = Value::Null;
+
+        for step in steps.split(' ') {
+            if step == "mark" {
+                marked = workload["spec"].clone();
+                continue;
+            }
+            if step.starts_with('!') {
+                workload["spec"] = marked.clone();
+            }
+
+            let contents = step.trim_start_matches('!').char_indices();
+            let sources: Vec<_> =
+                contents.map(|(index, text)| (("Secret", index.to_string()), Some(text.into()))).collect();
+            workload = reload::plan(&workload, &sources).unwrap_or(workload);
+            assert_eq!(reload::plan(&workload, &sources), None, "{steps}");
+        }
+
+        assert_eq!(workload["spec"] == marked, has_marked_template, "{steps}");
+    }
+}
+
+#[test]
 fn a_repeated_variable_is_dropped_unless_it_is_used() {
     for (second, count) in [("2", 1), ("$(A):2", 2)] {
         let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": second}]);
