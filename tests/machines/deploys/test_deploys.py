@@ -243,7 +243,8 @@ def test_helm_sees_a_rollback_and_can_try_again(cluster):
         wait_for_annotation(cluster, f"deployment/{label}", "skiff.kubernetes.io/accepted-revision")
 
         assert upgrade(f"skiff.local/{label}:2").returncode == 1
-        assert is_rolled_back(cluster, f"deployment/{label}")
+        # Helm 4 fails as soon as the workload is stalled.
+        wait_until("the working version is back", lambda label=label: is_rolled_back(cluster, f"deployment/{label}"))
 
         (cluster.bench.dir / "skiff.local").mkdir(exist_ok=True)
         cluster["s1"].skiff("image", "import", cluster.bench.image(f"skiff.local/{label}:2"))

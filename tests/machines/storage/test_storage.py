@@ -282,8 +282,11 @@ def test_isolated_pod_is_frozen_before_it_moves_unless_it_opts_out(cluster, writ
     waiting = patient.processes()
     pod = writer.pod()
 
+    def is_deleted():
+        return all(other["metadata"]["uid"] != pod["metadata"]["uid"] for other in cluster.pods("main").values())
+
     with cluster["a1"].partitioned():
-        wait_until("the pod is deleted", lambda: pod["metadata"]["uid"] not in str(cluster.pods("main")))
+        wait_until("the pod is deleted", is_deleted)
         assert is_frozen(cluster["a1"], pod)
         assert writer.pod()["spec"]["nodeName"] != "a1"
         assert writer.sh("cat /scratch/kept") == "kept"
