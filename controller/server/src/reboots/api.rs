@@ -45,7 +45,7 @@ pub struct Overview {
 
 pub(crate) async fn handle(server: &ServerState, request: http::Request<Body>) -> Result<Response, Status> {
     let unavailable = |error| Status::service_unavailable(format!("{error:#}"));
-    if !*server.is_ready.borrow() {
+    if !server.finishes_starting().await {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
 

@@ -186,7 +186,7 @@ pub async fn offer(server: &ServerState) -> anyhow::Result<Values> {
 
 /// Serves `/skiff/admin/settings`: the cluster's values, and where this server differs from them.
 pub async fn handle(server: &ServerState) -> Result<Response, Status> {
-    if !*server.is_ready.borrow() {
+    if !server.finishes_starting().await {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
 

@@ -26,7 +26,11 @@ use skiff_view::{Changes, Key, SharedView};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::{broadcast, watch};
+
+/// How long an administrator's request waits for the last steps of the server's start.
+const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// State shared by the components of a server.
 pub(crate) struct ServerState {
@@ -101,13 +105,23 @@ impl ServerState {
         Ok(api.client(UserInfo::apiserver()))
     }
 
+    /// Whether the server is ready. The API serves slightly earlier, so this waits if the store has a leader.
+    pub(crate) async fn finishes_starting(&self) -> bool {
+        let mut is_ready = self.is_ready.subscribe();
+        if self.store.leadership().borrow().leader.is_none() {
+            return *is_ready.borrow();
+        }
+
+        matches!(tokio::time::timeout(START_WAIT_MAX, is_ready.wait_for(|is_ready| *is_ready)).await, Ok(Ok(_)))
+    }
+
     /// Keeps the server running until a second after the result is dropped, so that a last response reaches its client.
     pub(crate) fn delay_exit(&self) -> tokio::sync::oneshot::Sender<()> {
         let guard = self.exit.clone().try_read_owned();
         let (delay, dropped) = tokio::sync::oneshot::channel();
         tokio::spawn(async move {
             let _ = dropped.await;
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
             drop(guard);
         });
         delay
