@@ -186,6 +186,8 @@ def slices_of_slow_files() -> dict[str, Slice]:
         "unnoticed": of("failover/test_unnoticed.py"),
         "lossy-link": of("network/test_lossy_link.py"),
         "kernel-relay": of("network/test_kernel_relay.py"),
+        "compose-docker": of("deploys/test_compose_docker.py"),
+        "compose-releases": of("deploys/test_compose_releases.py"),
         "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
         "storage-upkeep": of(upkeep, "not year"),
