@@ -71,7 +71,7 @@ def test_the_report_shows_medians_a_failed_peer_and_a_busy_host(tmp_path):
 @pytest.mark.usefixtures("bench")
 @pytest.mark.parametrize(
     ("system", "jobs"),
-    [("skiff", ["idle", "replicas", "update", "power-cut"]), ("swarm", ["idle"]), ("kubernetes", ["idle"])],
+    [("skiff", ["idle", "replicas", "update", "reboot", "power-cut"]), ("swarm", ["idle"]), ("kubernetes", ["idle"])],
 )
 @pytest.mark.alone
 def test_each_system_serves_and_leaves_the_hosts_sysctls(system, jobs):

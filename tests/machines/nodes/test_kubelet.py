@@ -336,7 +336,7 @@ def test_prometheus_has_every_standard_target_up(cluster):
         wait_until(f"{expression} has series", lambda e=expression: query(e) or "backup" in e)
     rules = [rule for group in api("rules")["groups"] for rule in group["rules"]]
     assert {rule["health"] for rule in rules} == {"ok"}, rules
-    assert [rule["name"] for rule in rules if rule["state"] == "firing"] == []
+    assert [rule["name"] for rule in rules if rule["type"] == "alerting" and rule["state"] == "firing"] == []
     cluster.kubectl("delete", "pod/prometheus", "apiservice/v1.absent.example")
 
 
