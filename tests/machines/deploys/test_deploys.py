@@ -222,15 +222,18 @@ def test_a_rollback_is_a_failure_and_is_not_repeated(cluster, kind):
 
 
 @pytest.mark.long
-def test_helm_sees_a_rollback_and_can_try_again(cluster):
-    chart = cluster.bench.dir / "chart"
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet", "DaemonSet"])
+def test_helm_sees_a_rollback_and_can_try_again(cluster, kind):
+    chart = cluster.bench.dir / f"chart-{kind}"
     (chart / "templates").mkdir(parents=True)
     (chart / "Chart.yaml").write_text("{apiVersion: v2, name: chart, version: 1.0.0}")
 
     for number, program in enumerate(require_variable("SKIFF_HELM").split(":")):
-        label = f"helm{number}"
-        item = app(label, opt_in=[ROLLBACK], image="{{ .Values.image }}", imagePullPolicy="IfNotPresent")
-        item["spec"]["strategy"] = {"type": "Recreate"}
+        label = f"helm{number}-{kind.lower()}"
+        name = f"{kind.lower()}/{label}"
+        item = app(label, kind, opt_in=[ROLLBACK], image="{{ .Values.image }}", imagePullPolicy="IfNotPresent")
+        if kind == "Deployment":
+            item["spec"]["strategy"] = {"type": "Recreate"}
         (chart / "templates/app.yaml").write_text(json.dumps(item))
 
         def upgrade(image, label=label, program=program):
@@ -240,11 +243,11 @@ def test_helm_sees_a_rollback_and_can_try_again(cluster):
             )
 
         assert upgrade(IMAGE).returncode == 0
-        wait_for_annotation(cluster, f"deployment/{label}", "skiff.kubernetes.io/accepted-revision")
+        wait_for_annotation(cluster, name, "skiff.kubernetes.io/accepted-revision")
 
         assert upgrade(f"skiff.local/{label}:2").returncode == 1
         # Helm 4 fails as soon as the workload is stalled.
-        wait_until("the working version is back", lambda label=label: is_rolled_back(cluster, f"deployment/{label}"))
+        wait_until("the working version is back", lambda name=name: is_rolled_back(cluster, name))
 
         (cluster.bench.dir / "skiff.local").mkdir(exist_ok=True)
         cluster["s1"].skiff("image", "import", cluster.bench.image(f"skiff.local/{label}:2"))

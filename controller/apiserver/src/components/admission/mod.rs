@@ -24,7 +24,7 @@ pub mod policy_cache;
 pub mod quota;
 mod request;
 mod resize;
-mod state_annotations;
+pub mod state_annotations;
 mod subject;
 mod webhook;
 pub mod webhook_cache;

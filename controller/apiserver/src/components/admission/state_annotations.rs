@@ -3,10 +3,12 @@
 
 use super::Admission;
 use crate::components::auth::user::{MASTERS, UserInfo};
+use skiff_api::Kind;
 use skiff_json::Value;
 use skiff_types::rollback::Rollback;
-use skiff_types::state_annotations;
+use skiff_types::{meta, state_annotations};
 
+const HELM_MANAGER: &str = "helm";
 /// The users of the rollouts task, and of the autoscaler, volume and snapshot controllers.
 const WRITERS: [&str; 4] = [
     "system:apiserver",
@@ -28,6 +30,18 @@ pub fn protect(admission: &Admission<'_>, object: &mut Value) {
 
     if let Some(old) = admission.old.filter(|_| kind.group == "apps" && admission.call.info.subresource.is_empty()) {
         Rollback::end_on_update(object, old);
+
+        // Helm 4 applies an unchanged workload too, and would fail at once on the report of the previous attempt.
+        if admission.call.manager() == HELM_MANAGER {
+            state_annotations::ROLLBACK.remove(object);
+        }
+    }
+}
+
+/// Starts a generation when a rollback ends, so that clients ignore the status that still reports it.
+pub fn outdate_rollback_status(kind: &Kind, new: &mut Value, old: &Value) {
+    if kind.group == "apps" && Rollback::of(old).is_some() && Rollback::of(new).is_none() {
+        meta::set(new, "generation", meta::generation(old).saturating_add(1));
     }
 }
 
