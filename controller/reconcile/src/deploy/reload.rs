@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const ANNOTATION: &str = "skiff.dev/roll-on-config-change";
 /// The annotation of the pod template whose change starts the rollout.
 pub(super) const STAMP: &str = "skiff.dev/config-hash";
-/// An entry of the record, `DIGEST:STAMP`, for a configuration whose stamp was not its digest, such as the one at opt-in.
+/// An entry of the record, `DIGEST:STAMP`, for a configuration whose stamp was not its digest, as at opt-in.
 /// When that configuration returns, so does its template, and the pods that a failed deploy has left keep running.
 const ORIGIN: &str = "origin";
 

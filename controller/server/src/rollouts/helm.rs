@@ -1,7 +1,7 @@
 //! Notices a new release of the Helm chart whose workload keeps a failed template.
 //!
-//! With Helm 3, an upgrade that only fixes a Secret, or follows the push of a missing image, does not write the workload.
-//! It still deserves one more attempt.
+//! With Helm 3, an upgrade that only fixes a Secret, or follows the push of a missing image, does not write the
+//! workload. It still deserves one more attempt.
 
 use skiff_view::View;
 use std::time::{Duration, Instant};
