@@ -234,6 +234,9 @@ def test_helm_sees_a_rollback_and_can_try_again(cluster, kind):
         item = app(label, kind, opt_in=[ROLLBACK], image="{{ .Values.image }}", imagePullPolicy="IfNotPresent")
         if kind == "Deployment":
             item["spec"]["strategy"] = {"type": "Recreate"}
+        if kind == "DaemonSet":
+            # Helm 3 would accept that the only pod is unavailable.
+            item["spec"]["updateStrategy"] = {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
         (chart / "templates/app.yaml").write_text(json.dumps(item))
 
         def upgrade(image, label=label, program=program):
