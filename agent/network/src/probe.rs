@@ -243,8 +243,11 @@ fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], timeout: Duration, fragmentat
         // Replies that arrived in time still count if this thread was delayed, up to a limit.
         let is_late = started_at.elapsed() >= timeout;
         socket.set_nonblocking(is_late)?;
-        match socket.recv(&mut packet).map(|length| (length + header - header_returned) as u32) {
-            Ok(size) if packet[header_returned] == reply && sizes.contains(&size) && Some(size) > largest => {
+        match socket.recv_from(&mut packet).map(|(length, source)| ((length + header - header_returned) as u32, source))
+        {
+            // Until it was connected, the raw socket also queued the replies of other hosts.
+            Ok((_, source)) if source.ip() != to => {}
+            Ok((size, _)) if packet[header_returned] == reply && sizes.contains(&size) && Some(size) > largest => {
                 largest = Some(size)
             }
             Ok(_) if started_at.elapsed() < 4 * timeout => {}
@@ -278,6 +281,25 @@ mod tests {
                 assert_eq!(search_mtu(576, mtu_max, |sizes| sizes.iter().copied().find(|size| *size <= mtu)), mtu);
             }
         }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn replies_of_other_hosts_do_not_count() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let setup = "ip link set lo up; ip link add up0 up type veth; ip address add 192.0.2.1/24 dev up0";
+        assert!(std::process::Command::new("sh").args(["-ec", setup]).status().unwrap().success());
+        let own = IpAddr::from([192, 0, 2, 1]);
+        let dead = IpAddr::from([192, 0, 2, 2]);
+        let probe_dead = |_| echoes(own, dead, &[SMALL_BYTES], Duration::from_millis(1), Fragmentation::Allowed).ok();
+
+        std::thread::scope(|scope| {
+            let replies = scope.spawn(|| (0..200).filter_map(probe_dead).count());
+            while !replies.is_finished() {
+                echo(own, own, SMALL_BYTES).unwrap();
+            }
+            assert_eq!(replies.join().unwrap(), 0);
+        });
     }
 
     #[test]
