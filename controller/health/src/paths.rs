@@ -117,7 +117,8 @@ fn cause<'o>(seen: &'o Observations, name: &'o str, peers: &BTreeSet<&'o str>) -
         Cause::MixedOverlays => 0,
         Cause::Nat { .. } => 1,
         Cause::Firewall { .. } => 2,
-        Cause::NoReachableAddress => 3,
+        Cause::Relay { .. } => 3,
+        Cause::NoReachableAddress => 4,
     };
 
     let causes = peers.iter().map(|peer| own.cause(&end(seen, peer)));

@@ -1,6 +1,7 @@
 //! Where a node is in the network, and what that says about a path to it that does not work.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The response header in which a server tells a node the source address of its heartbeats.
@@ -19,6 +20,9 @@ pub struct Placement {
     pub seen_as: Option<IpAddr>,
     /// The address at which it reaches the servers, if it reaches none at an address of a node.
     pub servers_seen_as: Option<IpAddr>,
+    /// The nodes to which its own tunnel works. It checks them only if NAT may separate the cluster.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tunnels: BTreeSet<String>,
 }
 
 /// One end of a broken path.
@@ -37,6 +41,8 @@ pub enum Cause<'a> {
     MixedOverlays,
     /// This node is behind NAT, which only WireGuard crosses.
     Nat { node: &'a str, address: IpAddr },
+    /// Their traffic goes through this node, which both reach.
+    Relay { node: &'a str },
     /// Both are behind NAT, and neither has named an address at which it can be reached.
     NoReachableAddress,
     /// Nothing else explains it. The port is that of the overlay.
@@ -50,12 +56,24 @@ impl<'a> End<'a> {
         self.placement.and_then(|own| own.seen_as).or(dialed)
     }
 
+    /// The node that carries the traffic to `other`, if the two have no tunnel of their own.
+    fn relay(&self, other: &End<'a>) -> Option<&'a str> {
+        let own = &self.placement?.tunnels;
+        let theirs = &other.placement?.tunnels;
+        let is_direct = own.contains(other.name) && theirs.contains(self.name);
+
+        own.intersection(theirs).next().map(String::as_str).filter(|_| !is_direct)
+    }
+
     /// The cause of a broken path from this node to `other`.
     pub fn cause(&self, other: &End<'a>) -> Cause<'a> {
         let placements = || self.placement.into_iter().chain(other.placement);
         let uses_wireguard = placements().any(|placement| placement.uses_wireguard);
         if uses_wireguard && placements().any(|placement| !placement.uses_wireguard) {
             return Cause::MixedOverlays;
+        }
+        if let Some(node) = self.relay(other) {
+            return Cause::Relay { node };
         }
 
         let ends = [(self, self.translated(other)), (other, other.translated(self))];
@@ -83,6 +101,7 @@ impl Cause<'_> {
         match self {
             Cause::MixedOverlays => "only some of the nodes use WireGuard".into(),
             Cause::Nat { node, address } => format!("{node} is behind NAT, and appears as {address}"),
+            Cause::Relay { node } => format!("both nodes reach their relay {node}, but no packet gets through it"),
             Cause::NoReachableAddress => {
                 "the nodes are behind NAT, and none has an address that the others reach".into()
             }
@@ -94,6 +113,7 @@ impl Cause<'_> {
         match self {
             Cause::MixedOverlays => "give every node the same --overlay".into(),
             Cause::Nat { .. } => "start every node with `--overlay wireguard`, which crosses NAT".into(),
+            Cause::Relay { node } => format!("let the firewall of {node} forward packets between pod addresses"),
             Cause::NoReachableAddress => {
                 "give a node its public address with `--node-external-ip`, or add a node that has one".into()
             }
@@ -114,7 +134,8 @@ mod tests {
 
     #[test]
     fn causes_are_told_apart() {
-        // Each side is a list of words. `natN` has the translated address N, and `old` reports nothing.
+        // Each side is a list of words. `natN` has the translated address N, `>N` has a tunnel to the node N, and
+        // `old` reports nothing.
         let placement = |words: &str| {
             let address = |last| words.contains(&format!("nat{last}")).then_some(IpAddr::from([192, 0, 2, last]));
             (words != "old").then(|| Placement {
@@ -123,6 +144,7 @@ mod tests {
                 has_external_ip: words.contains("external"),
                 seen_as: address(1).or(address(2)),
                 servers_seen_as: words.contains("dials").then_some(IpAddr::from([192, 0, 2, 9])),
+                tunnels: words.split(' ').filter_map(|word| word.strip_prefix('>')).map(String::from).collect(),
             })
         };
 
@@ -145,6 +167,9 @@ mod tests {
             ("wg nat1 dials", "wg server", "--node-external-ip"),
             ("wg nat1", "wg nat2", "--node-external-ip"),
             ("wg nat1", "wg nat2 external", "UDP port 51830"),
+            ("wg nat1 >c >d >e", "wg nat2 >d >e", "their relay d"),
+            ("wg nat1 >c", "wg nat2 >d", "--node-external-ip"),
+            ("wg nat1 >b >c", "wg server >a >c", "UDP port 51830"),
         ] {
             let placements = [agent, other].map(placement);
             let a = End { name: "a", is_server: false, placement: placements[0].as_ref() };

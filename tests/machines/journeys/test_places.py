@@ -8,6 +8,16 @@ from harness.workstation import CreatedCluster, SshMachine, Workstation
 from network.test_places import deploy, pod_on, wait_for_page
 
 
+def check_the_only_relay_stays(places, workstation):
+    drop = f"ip saddr {places.router(places.home2).address} udp dport 51830 drop"
+    places.public.run("nft", f"table ip own {{ chain in {{ type filter hook prerouting priority 0; {drop}; }}; }}")
+    wait_until("home2 depends on cloud", lambda: "only relay" in workstation.skiff("drill").stdout)
+
+    refused = workstation.skiff("cluster", "remove", "cloud", check=False)
+    assert refused.returncode == 1 and "cloud is the ONLY RELAY" in refused.stderr
+    places.public.run("nft", "delete table ip own")
+
+
 @pytest.mark.long
 @pytest.mark.alone
 def test_scattered_machines_become_one_cluster(bench):
@@ -24,6 +34,9 @@ def test_scattered_machines_become_one_cluster(bench):
     assert "has 1 server and 4 nodes" in workstation.skiff("cluster", "create", *hosts).stdout
     cluster = deploy(CreatedCluster(workstation, [public], [cloud, home1, home2]))
     places.assert_all_pairs(cluster, "web")
+
+    wait_until("there are two relays", lambda: "only relay" not in workstation.skiff("drill").stdout)
+    check_the_only_relay_stays(places, workstation)
 
     places.router(home1).renumber()
     places.assert_all_pairs(cluster, "web")

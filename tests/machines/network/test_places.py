@@ -164,6 +164,24 @@ def test_homes_change_their_relay_when_it_dies(bench):
 
 
 @pytest.mark.long
+def test_a_relay_is_named_if_it_forwards_nothing_or_has_no_substitute(bench):
+    places = Places(bench, Machine)
+    public, cloud, _, _ = places.machines
+    cluster = start(places)
+    wait_until("all tunnels are up", lambda: [len(cluster.tunnels(m)) for m in places.machines] == [3, 3, 2, 2])
+    assert "only relay" not in public.skiff("drill").stdout
+
+    cloud.run("nft", "table ip own { chain through { type filter hook forward priority 0; ip ttl > 0 drop; }; }")
+    advice = "let the firewall of cloud forward"
+    wait_until("the relay is blamed", lambda: advice in public.skiff("status", check=False).stdout, timeout=120)
+    assert advice in public.skiff("doctor", check=False).stdout
+
+    cloud.power_off()
+    risk = "only relay between the pods on home1 and home2"
+    wait_until("the other relay cannot be lost", lambda: risk in public.skiff("drill").stdout)
+
+
+@pytest.mark.long
 def test_homes_change_their_relay_when_it_was_the_only_server(bench):
     places = Places(bench, Machine)
     public, cloud, home1, home2 = places.machines

@@ -30,6 +30,7 @@ pub fn of(agent: &Agent) -> Placement {
         has_external_ip: own_node.is_some_and(|node| !external_ips(node).is_empty()),
         seen_as: connections.iter().filter_map(|path| path.source).find(|ip| is_foreign(*ip)),
         servers_seen_as: dialed.and_then(|addresses| addresses.first().copied()),
+        tunnels: agent.tunnels.borrow().clone().flatten().unwrap_or_default().0.into_keys().collect(),
     }
 }
 

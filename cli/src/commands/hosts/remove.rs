@@ -8,6 +8,7 @@ use super::kubeconfig::{UserConfig, first_responding};
 use super::ssh::{Destination, quote};
 use crate::commands::admin::drain;
 use crate::commands::cluster::is_ready;
+use crate::commands::shared::relays::{ADD_RELAY, dependent_pair};
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{KubeconfigArgs, encode, is_missing, storage};
 use crate::confirm::ConfirmArgs;
@@ -185,8 +186,8 @@ fn quorum_loss(servers: &[Server], name: &str) -> Option<String> {
     }
 }
 
-/// The data that only this node has, each with the way to save it.
-async fn data_losses(api: &Api, name: &str, is_drainable: bool, options: &Options) -> anyhow::Result<Vec<String>> {
+/// The data and the paths that only this node has, each with the way to save it.
+async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Options) -> anyhow::Result<Vec<String>> {
     let mut losses = Vec::new();
     let cluster = WhatIf::load(api).await?;
     let view = &cluster.view;
@@ -215,6 +216,10 @@ async fn data_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
              remove {name}` first"
         ));
     }
+
+    if let Some((one, other)) = dependent_pair(view, name) {
+        losses.push(format!("{name} is the ONLY RELAY between the pods on {one} and {other}; {ADD_RELAY}"));
+    }
     Ok(losses)
 }
 
@@ -227,7 +232,7 @@ async fn check_losses(
     options: &Options,
 ) -> anyhow::Result<()> {
     let mut losses = Vec::from_iter(quorum_loss(&state.servers, name));
-    losses.extend(data_losses(api, name, is_drainable, options).await?);
+    losses.extend(node_losses(api, name, is_drainable, options).await?);
     ensure!(
         losses.is_empty() || options.force,
         "nothing was changed: {}\nTo remove it anyway, pass --force.",

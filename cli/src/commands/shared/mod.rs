@@ -10,6 +10,7 @@ pub mod health;
 mod lines;
 pub mod logs;
 mod print;
+pub mod relays;
 pub mod replicated;
 mod signals;
 pub mod storage;

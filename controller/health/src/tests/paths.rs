@@ -35,6 +35,7 @@ impl World {
                     has_external_ip: has("external"),
                     seen_as: has("nat").then(|| address(number)),
                     servers_seen_as: has("dials").then(|| address(99)),
+                    ..Placement::default()
                 });
             });
         }

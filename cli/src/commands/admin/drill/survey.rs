@@ -3,6 +3,7 @@
 use super::predict::{DownReason, POLICY_RESOURCES, PodOutcome, plan};
 use crate::commands::cluster::items;
 use crate::commands::shared::health::{self, Part};
+use crate::commands::shared::relays::{ADD_RELAY, dependent_pair};
 use crate::commands::shared::storage;
 use crate::commands::shared::whatif::WhatIf;
 use skiff_client::Api;
@@ -128,6 +129,7 @@ impl Facts {
         let has_quorum = risks.is_empty();
 
         risks.extend(self.address_risks(machine));
+        risks.extend(self.relay_risk(machine));
         risks.extend(self.storage_risk(machine));
         if let Some(node) = self.cluster.view.nodes.get(&Key::new("", machine)) {
             let hostname = skiff_types::local_volumes::hostname_of(node).unwrap_or(machine);
@@ -174,6 +176,11 @@ impl Facts {
             risks.push(risk(format!("{object} stops responding at {address}"), site_fix));
         }
         risks
+    }
+
+    fn relay_risk(&self, machine: &str) -> Option<Risk> {
+        let (one, other) = dependent_pair(&self.cluster.view, machine)?;
+        Some(risk(format!("it is the only relay between the pods on {one} and {other}"), ADD_RELAY))
     }
 
     fn storage_risk(&self, machine: &str) -> Option<Risk> {
