@@ -115,7 +115,9 @@ impl Cause<'_> {
             Cause::Nat { .. } => "start every node with `--overlay wireguard`, which crosses NAT".into(),
             Cause::Relay { node } => format!("let the firewall of {node} forward packets between pod addresses"),
             Cause::NoReachableAddress => {
-                "give a node its public address with `--node-external-ip`, or add a node that has one".into()
+                "give a node its public address with `--node-external-ip`, or add a node that has one; both must \
+                 reach it on 51830/udp"
+                    .into()
             }
             Cause::Firewall { port: Some(port) } => format!(
                 "allow UDP port {port} in the firewalls between the machines, and run `skiff doctor`, which tests each \

@@ -40,6 +40,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let add = async |hosts: &[Host]| add(hosts, &targets, &api, &state, &options).await;
     if let Some(state) = Host::with_all(&destinations, options.install.progress, add).await? {
         outln!("all hosts are ready; {}", state.summary());
+        outln!("{}", machine::TEST_NETWORK);
     }
     Ok(())
 }

@@ -46,6 +46,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let create = async |hosts: &[Host]| create(hosts, &targets, &config, &options).await;
     if let Some(state) = Host::with_all(&destinations, options.install.progress, create).await? {
         outln!("all hosts are ready ({:.1} s); {}", started_at.elapsed().as_secs_f64(), state.summary());
+        outln!("{}", machine::TEST_NETWORK);
     }
     Ok(())
 }

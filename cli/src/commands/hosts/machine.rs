@@ -20,6 +20,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+/// A node is Ready even if its pods reach no other node.
+pub const TEST_NETWORK: &str = "to test the pod network between the machines, run `skiff doctor` on a server";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Certificates tolerate a day between two machines.
 const CLOCK_OFFSET_MAX_SECONDS: u64 = 12 * 3600;
