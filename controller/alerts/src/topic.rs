@@ -22,6 +22,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::BackupDamaged => "damage",
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",
         Kind::StoreFull => "store",
+        Kind::ImagesMissing => "images",
         Kind::HostFault | Kind::IngressPortTaken => "host",
         Kind::ClockSkew => "clock",
         Kind::SettingsDiffer => "settings",

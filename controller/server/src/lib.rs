@@ -62,6 +62,7 @@ pub use admin::upgrade;
 pub use config::files::ServerFiles;
 pub use config::options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
 pub use credentials::token_keys;
+pub use images::copies::UNCOPIED_IMAGES;
 pub use membership::embedded_agent::AGENT_EXITED;
 pub use membership::identity;
 pub use membership::join_check::{JoinConflict, check_join};

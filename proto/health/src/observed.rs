@@ -109,7 +109,7 @@ pub struct ServerHealth {
     pub failing_tasks: Vec<FailingTask>,
     /// Where it differs from the cluster's settings, each with its next step.
     pub settings: Vec<String>,
-    /// The problems that only this server can evaluate: of its alerts and, on the leader, of replicated storage.
+    /// The problems that only this server can evaluate: of its alerts and images and, on the leader, of storage.
     pub problems: Vec<Problem>,
     /// Only the leader orders certificates.
     pub failed_orders: Vec<FailedOrder>,

@@ -114,6 +114,7 @@ pub enum Kind {
     ClockSkew,
     SettingsDiffer,
     StoreFull,
+    ImagesMissing,
     VirtualIpFailing,
     StorageUnavailable,
     StorageDegraded,

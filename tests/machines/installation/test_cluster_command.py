@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, wait_until, web_pod, workload
+from harness.bench import BINARY, GATEWAY, IMAGE, wait_until, web_pod, workload, write_image
 from harness.workstation import CreatedCluster, SshMachine, Workstation, boot_hosts
 from installation.test_install import CONFIG, main_pid, state
 
@@ -290,3 +290,36 @@ def test_a_cluster_grows_and_shrinks_without_loss(bench):
     assert "nothing was changed" in rejected(workstation, "remove", "--force", "s3", input="no\n")
     assert "no longer exists" in workstation.skiff("cluster", "remove", "--force", "--yes", "s3").stdout
     assert workstation.kubectl("config", "get-contexts", "-o", "name").stdout == ""
+
+
+def test_a_machine_stays_while_it_has_the_only_copy_of_a_folder_or_an_image(bench):
+    workstation, (s1, s2) = boot_hosts(bench, "s1", "s2")
+    workstation.skiff("cluster", "create", "--servers=2", "s1", "s2")
+    CreatedCluster(workstation, [s1, s2], [])
+
+    app = {"image": IMAGE, "command": ["sh", "-c", "trap exit TERM; sleep 9999 & wait"], "volumes": ["/srv/shop:/data"]}
+    project = workstation.home / "compose.yaml"
+    project.write_text(json.dumps({"name": "shop", "services": {"app": app}}))
+    s2.sh("mkdir -p /srv/shop; touch /srv/shop/orders")
+    workstation.skiff("compose", "-f", project, "up", "-d", "--node", "s2")
+    wait_until("the folder is recorded", lambda: "used-folders" in workstation.kubectl("get", "svc", "-Aoyaml").stdout)
+    for command in ("stop", "down"):
+        workstation.skiff("compose", "-f", project, command)
+        assert "ONLY COPY of the folder /srv/shop" in rejected(workstation, "remove", "s2")
+
+    # s2 cannot fetch the next image.
+    block = f"ip daddr {s1.address} tcp dport 6443 tcp flags syn reject with tcp reset"
+    s2.run("nft", f"table ip own {{ chain out {{ type filter hook output priority 0; {block}; }}; }}")
+    write_image(bench.dir / "late.tar", "skiff.local/late:1", bytes(1024))
+    workstation.skiff("image", "import", bench.dir / "late.tar")
+    loss = "s1 has the ONLY COPY of skiff.local/late:1;"
+    assert loss in rejected(workstation, "remove", "s1")
+    assert loss in s1.skiff("uninstall", input="no\n", check=False).stderr
+
+    def is_reported():
+        return "ImagesMissing" in workstation.skiff("status", "-o", "json", check=False).stdout
+
+    wait_until("the missing image is a problem", is_reported, timeout=180)
+    s2.run("nft", "delete table ip own")
+    wait_until("s2 has fetched it", lambda: not is_reported(), timeout=120)
+    assert "removed s1" in workstation.skiff("cluster", "remove", "s1").stdout

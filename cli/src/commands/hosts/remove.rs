@@ -10,11 +10,12 @@ use crate::commands::admin::drain;
 use crate::commands::cluster::is_ready;
 use crate::commands::shared::relays::{ADD_RELAY, dependent_pair};
 use crate::commands::shared::whatif::WhatIf;
-use crate::commands::shared::{KubeconfigArgs, encode, is_missing, storage};
+use crate::commands::shared::{KubeconfigArgs, encode, images, is_missing, storage};
 use crate::confirm::ConfirmArgs;
 use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, anyhow, bail, ensure};
+use skiff_backup::ClusterStatus;
 use skiff_client::Api;
 use skiff_json::json;
 use skiff_types::local_volumes::LocalVolume;
@@ -25,6 +26,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The other servers may have to elect a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A server that has just joined is still fetching the images.
+const IMAGES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Drain a host, uninstall Skiff there over SSH, and delete it from the cluster
 ///
@@ -205,8 +208,10 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
     let pods: Vec<k8s_openapi::api::core::v1::Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
     let services = pods.iter().filter(|pod| skiff_folders::service_of(pod).is_some());
     let mounts = services.flat_map(skiff_folders::written_by).filter(|mount| !mount.is_excluded);
-    for path in mounts.map(|mount| mount.path).collect::<BTreeSet<_>>() {
-        losses.push(format!("{name} has the ONLY COPY of the Compose folder {path}; move its service first"));
+    let mut paths = recorded_folders(api, name).await?;
+    paths.extend(mounts.map(|mount| mount.path));
+    for path in paths {
+        losses.push(format!("{name} has the ONLY COPY of the folder {path}; move the folder and its workload first"));
     }
 
     let replicated = storage::status_if_enabled(api).await?;
@@ -223,6 +228,15 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
     Ok(losses)
 }
 
+/// The node's folders that backups know of, which include those of stopped services and other `hostPath` volumes.
+async fn recorded_folders(api: &Api, name: &str) -> anyhow::Result<BTreeSet<String>> {
+    let status = api.get(skiff_server::backup::STATUS).await.context("listing the cluster's data")?;
+    let status: ClusterStatus = skiff_json::from_value(status)?;
+
+    let folders = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
+    Ok(folders.map(|folder| folder.name).collect())
+}
+
 /// Fails if the cluster would lose something, unless the user has passed `--force` and confirms.
 async fn check_losses(
     api: &Api,
@@ -232,6 +246,10 @@ async fn check_losses(
     options: &Options,
 ) -> anyhow::Result<()> {
     let mut losses = Vec::from_iter(quorum_loss(&state.servers, name));
+    if losses.is_empty() && state.server(name).is_some_and(Server::is_up) {
+        let poller = Poller::new(POLL_INTERVAL, IMAGES_TIMEOUT);
+        losses.extend(poller.watch(|| images::loss_without(api, name), Option::is_none).await?);
+    }
     losses.extend(node_losses(api, name, is_drainable, options).await?);
     ensure!(
         losses.is_empty() || options.force,

@@ -2,6 +2,7 @@
 
 use crate::commands::service::health::{self, in_time};
 use crate::commands::service::settings::{Role, Settings};
+use crate::commands::shared::images;
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, grpc};
 use skiff_proto::fleet::Member;
@@ -122,6 +123,16 @@ fn decide(own_member: &Member, members: &[Member]) -> Departure {
 
 pub async fn departure(settings: &Settings) -> Departure {
     Membership::query(settings).await.map_or(Departure::Unknown, |membership| membership.departure())
+}
+
+/// Warns if this machine's server runs, and has images that no other has.
+pub async fn warn_of_images(settings: &Settings) {
+    let Some(membership) = Membership::query(settings).await else { return };
+    match images::loss_without(&membership.api, &settings.name()).await {
+        Ok(None) => {}
+        Ok(Some(loss)) => eprintln!("warning: {loss}"),
+        Err(error) => eprintln!("warning: {error:#}"),
+    }
 }
 
 /// The error for a server that the others need.

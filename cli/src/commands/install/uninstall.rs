@@ -53,7 +53,10 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         let departure = if is_server { Some(membership::departure(settings).await) } else { None };
         match &departure {
             Some(Departure::Needed(fix)) if !args.force => return Err(membership::needed(fix)),
-            Some(Departure::Leave) => leaving.push(settings),
+            Some(Departure::Leave) => {
+                membership::warn_of_images(settings).await;
+                leaving.push(settings);
+            }
             _ => {}
         }
         check_storage(data, &args).await?;

@@ -7,6 +7,7 @@ pub mod deploy;
 pub mod discovery;
 mod errors;
 pub mod health;
+pub mod images;
 mod lines;
 pub mod logs;
 mod print;

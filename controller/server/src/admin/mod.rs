@@ -8,7 +8,7 @@ pub mod upgrade;
 
 use crate::credentials::token_keys;
 use crate::messaging::response::error_response;
-use crate::{ServerState, alerts, backup, reboots, settings, storage, volumes};
+use crate::{ServerState, alerts, backup, images, reboots, settings, storage, volumes};
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
@@ -53,6 +53,7 @@ async fn route(server: Arc<ServerState>, request: Request<Body>) -> Result<Respo
         Some("settings") => settings::sync::handle(&server).await,
         Some("storage") => storage::handle(&server, request).await,
         Some("token-keys") => token_keys::handle(server, request).await,
+        Some("uncopied-images") => images::copies::handle(&server).await,
         Some("upgrade") => upgrade::handle(server, request).await,
         Some("volumes") => volumes::handle(&server, request).await,
         _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),

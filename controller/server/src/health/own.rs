@@ -6,10 +6,14 @@ use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::disk::DiskMonitor;
 use skiff_health::observed::{ENTRIES_MAX, FailingTask, INTERVAL, ServerHealth};
-use skiff_health::{Kind, Problem, Severity};
+use skiff_health::text::names;
+use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_health_controller::{SILENCE, storage};
 use std::sync::Arc;
 use std::time::Instant;
+
+/// A fetch also fails while the server that has the image restarts.
+const IMAGE_ATTEMPTS: u32 = 3;
 
 pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
     let mut monitor = DiskMonitor::new(server.options.data_dir.clone());
@@ -35,6 +39,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
 
     let mut problems = server.alert_problems.borrow().clone();
     problems.extend(server.reboots.problem.borrow().clone().filter(|_| is_leader));
+    problems.extend(image_problem(server, now));
     if is_leader && !view.storage_machines().is_empty() {
         problems.extend(storage_problem(server, now));
     }
@@ -58,6 +63,18 @@ pub fn health(server: &ServerState) -> ServerHealth {
             .cloned()
             .collect(),
     }
+}
+
+fn image_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {
+    let missing = server.health_inputs.own.missing_images.borrow();
+    let lasting = missing.iter().filter(|(_, attempts)| **attempts >= IMAGE_ATTEMPTS);
+    let images = Some(names(lasting.map(|(image, _)| image.as_str()))).filter(|images| !images.is_empty())?;
+
+    let name = &server.options.name;
+    let summary = format!("server {name} lacks images of the registry, and cannot fetch them from another server");
+    let next_step = "free space if its disk is full; otherwise push them again, or run `skiff image rm`";
+    let problem = Problem::new(Kind::ImagesMissing, Subject::machine(name), Severity::Warning, now, summary, next_step);
+    Some(problem.with_evidence([images]))
 }
 
 fn storage_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {

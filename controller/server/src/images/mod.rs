@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod catalog;
+pub(crate) mod copies;
 mod naming;
 mod registry_api;
 mod replicate;

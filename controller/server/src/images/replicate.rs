@@ -14,7 +14,7 @@ use skiff_runtime::ImageStore;
 use skiff_runtime::image::ImageName;
 use skiff_runtime::image::{Digest, GcStats};
 use skiff_store::{KeyRange, WatchRequest, Watcher};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
@@ -72,9 +72,17 @@ async fn reconcile(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
         let is_missing = |record: &pb::ImageRecord| manifest(record).is_some_and(|root| !store.is_complete(&root));
         Ok(catalogue.into_iter().filter(is_missing).collect::<Vec<_>>())
     });
+
+    let reported = &server.health_inputs.own.missing_images;
+    let mut failed = BTreeMap::new();
     for record in missing.await? {
-        fetch(server, &record).await;
+        if !fetch(server, &record).await {
+            let rounds = reported.borrow().get(&record.reference).copied().unwrap_or_default();
+            failed.insert(record.reference, rounds.saturating_add(1));
+        }
     }
+    reported.send_replace(failed);
+
     collect(server).await
 }
 
@@ -138,14 +146,14 @@ async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
     Ok(())
 }
 
-/// Fetches an image from the first server whose copy matches the catalog.
-async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) {
+/// Fetches an image from the first server whose copy matches the catalog. Returns whether that succeeded.
+async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) -> bool {
     if !fits(&server.images.store, record) {
         tracing::warn!(
             "not enough disk space for the image {}: remove other images, or use a larger disk",
             record.reference
         );
-        return;
+        return false;
     }
 
     for (peer, channel) in others(server) {
@@ -154,7 +162,7 @@ async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) {
             continue;
         }
         match transfer::fetch_packed(&server.images.store, channel, &remote, None).await {
-            Ok(_) => return,
+            Ok(_) => return true,
             Err(error) => {
                 tracing::warn!(server = peer, "fetching the image {} from another server: {error:#}", record.reference)
             }
@@ -165,10 +173,11 @@ async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) {
     tracing::warn!(
         "no reachable server has all of the image {name}: push it again or remove it; until then no image is deleted here"
     );
+    false
 }
 
 /// Looks up `name` on a server. Fails if the server does not respond.
-async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
+pub(super) async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
     let request = pb::ImageRequest { reference: name.to_owned(), ..Default::default() };
     let mut client = grpc::client(channel);
     let response = tokio::time::timeout(LOOKUP_TIMEOUT, client.images(request)).await;
@@ -176,7 +185,7 @@ async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecor
     Ok(response.into_inner().images.into_iter().next())
 }
 
-fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
+pub(super) fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
     let members = server
         .store
         .members()

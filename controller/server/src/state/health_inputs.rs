@@ -26,6 +26,8 @@ pub struct Measurements {
     pub disk: watch::Sender<Option<DiskHealth>>,
     /// Where this server differs from the cluster's settings.
     pub settings: watch::Sender<Vec<String>>,
+    /// The images that this server could not fetch, each with the number of attempts in a row.
+    pub missing_images: watch::Sender<BTreeMap<String, u32>>,
     /// Current only while this server leads.
     pub failed_orders: watch::Sender<Vec<FailedOrder>>,
 }
