@@ -2,11 +2,12 @@
 
 use crate::cut_off;
 use crate::findings::Findings;
-use crate::machines::Absent;
+use crate::machines::{Absent, condition};
 use crate::observations::Observations;
 use skiff_health::placement::{Cause, End};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
+use skiff_types::keys::NETWORK_CONDITION;
 use skiff_view::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +18,7 @@ const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
 const PATHS_KNOWN_MAX: usize = 24;
 /// A single node may be wrong or malicious.
 const WITNESSES_MIN: usize = 2;
+const NO_NEW_PODS: &str = "places no new pods there";
 
 /// Sets of nodes, by node.
 type Edges<'o> = BTreeMap<&'o str, BTreeSet<&'o str>>;
@@ -63,10 +65,25 @@ pub(crate) fn evaluate(
 
     let marks = cut_off::marks(seen, &running, candidates, findings);
     for problem in problems {
-        let action = marks.contains_key(&problem.subject.name).then(|| "places no new pods there".into());
+        let action = marks.contains_key(&problem.subject.name).then(|| NO_NEW_PODS.into());
         findings.add(Problem { action, ..problem });
     }
+    for problem in running.iter().filter_map(|name| own_finding(seen, name)) {
+        findings.add(problem);
+    }
     marks
+}
+
+/// A node's slower probes also find paths that pass small echoes, but lose TCP, UDP or large packets.
+fn own_finding(seen: &Observations, name: &str) -> Option<Problem> {
+    let node = seen.view.nodes.get(&Key::new("", name))?;
+    let unavailable = condition(node, NETWORK_CONDITION).filter(|condition| condition.status == "True")?;
+
+    let summary = format!("node {name} has no fully working path to the pods of another node");
+    let next_step = "run `skiff doctor`, which tests each path";
+    let problem =
+        Problem::new(Kind::NodeUnreachable, Subject::machine(name), Severity::Critical, seen.now, summary, next_step);
+    Some(Problem { action: Some(NO_NEW_PODS.into()), ..problem.with_evidence(unavailable.message.clone()) })
 }
 
 fn runs(seen: &Observations, absent: &Absent<'_>, name: &str) -> bool {

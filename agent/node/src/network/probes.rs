@@ -22,6 +22,8 @@ use tokio::task::JoinSet;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A node that is cut off is listed as a problem, which should end soon after the fault.
+const CUT_OFF_PAUSE_MAX: Duration = Duration::from_secs(4);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A single witness may be wrong or malicious.
 const WITNESSES_MIN: usize = 2;
@@ -125,7 +127,8 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
             is_ready = true;
             mark_ready(link);
         }
-        interval = if current == reachability { PAUSE_MAX.min(2 * interval) } else { PAUSE_MIN };
+        let pause_max = if current == Reachability::CutOff { CUT_OFF_PAUSE_MAX } else { PAUSE_MAX };
+        interval = if current == reachability { pause_max.min(2 * interval) } else { PAUSE_MIN };
         if current != reachability {
             tracing::debug!(now = ?current, ?faults, "the reachability of other nodes has changed");
             let fault = nat_fault(agent).or(faults.into_iter().next());

@@ -22,7 +22,9 @@ impl World {
 
             let marked = if has("marked") { "True" } else { "False" };
             let taints = if has("tainted") { json!([{"key": "k", "effect": "NoSchedule"}]) } else { json!([]) };
-            let status = json!({"conditions": conditions(&[("Ready", "True"), (PODS_UNREACHABLE, marked)])});
+            let unavailable = if has("unavailable") { "True" } else { "False" };
+            let all = [("Ready", "True"), (PODS_UNREACHABLE, marked), ("NetworkUnavailable", unavailable)];
+            let status = json!({"conditions": conditions(&all)});
             let created = format!("2026-01-01T00:00:{number:02}Z");
             let metadata = json!({"creationTimestamp": created});
             self.node(name, json!({"metadata": metadata, "spec": {"taints": taints}, "status": status}));
@@ -71,6 +73,9 @@ fn the_right_node_is_blamed_and_only_a_confirmed_minority_is_marked() {
         ("s1>a1 a1", "a1", "UDP port 4789", ""),
         ("s1 s2 a1>s1,s2,a2,a1,gone a2", "a1", "UDP port 4789", ""),
         ("s1>a1 s2>a1 a1", "a1", "UDP port 4789", ""),
+        // The node's own finding, unless a cause is known.
+        ("s1 s2 a1+unavailable", "a1", "skiff doctor", ""),
+        ("s1>a1 s2>a1 a1+nat+unavailable>s1,s2", "a1", wireguard, "a1"),
         // Most of the cluster, or the only node that takes pods.
         ("s1>a1,a2 a1>s1,a2 a2>s1,a1", "a1 a2", "UDP port 4789", ""),
         ("s1>a1,a2 a1+nat+marked>s1,a2 a2+nat>s1,a1", "a1 a2", wireguard, "a1"),
