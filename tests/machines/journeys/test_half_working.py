@@ -20,6 +20,7 @@ def test_volumes_carry_on_without_a_machine_whose_path_is_broken(bench):
     cluster.wait_for_health()
 
     with victim.dropping(f"ip daddr != {victim.address} tcp dport {half_faults.OSD_PORTS}"):
+        writer.write_to_every_osd()
         half_faults.wait_for_exclusion(cluster, [victim], "network")
         wait_until("the pod runs elsewhere", lambda: writer.pod()["spec"]["nodeName"] != victim.name)
         assert wait_for_file(writer) == "data"
@@ -48,11 +49,12 @@ def test_a_broken_path_is_found_when_only_volumes_wait(bench):
     """The OSD keeps its connections, so no request waits in Ceph."""
     cluster = StorageCluster(bench)
     victim = cluster["s3"]
-    writer_with_file(cluster, "data", prefer="s3")
+    writer = writer_with_file(cluster, "data", prefer="s3")
     cluster.wait_for_health()
 
     sockets = victim.run("ss", "-Htnp").stdout.splitlines()
     ports = {line.split()[3].rpartition(":")[2] for line in sockets if "ceph-osd" in line}
     others = f"tcp sport != {{ {', '.join(ports)} }}"
     with victim.dropping(f"ip daddr != {victim.address} {others} tcp dport {half_faults.OSD_PORTS}"):
+        writer.write_to_every_osd()
         half_faults.wait_for_exclusion(cluster, [victim], "network")

@@ -66,6 +66,12 @@ class Writer:
     def sh(self, script):
         return self.cluster.kubectl("exec", f"{self.name}-0", "--", "sh", "-ec", script).stdout.strip()
 
+    def write_to_every_osd(self):
+        """Starts a write to twelve objects of 4 MiB. The counter uses so few that one OSD can be the primary of all."""
+        write = "dd if=/dev/zero of=/scratch/wide bs=4k count=1 seek=$((object * 1024)) conv=notrunc"
+        script = f"fallocate -l 48M /scratch/wide; for object in $(seq 0 11); do {write}; done; sync /scratch/wide"
+        self.sh(f"({script}) </dev/null >/tmp/wide.log 2>&1 &")
+
     def processes(self):
         """The pid by machine."""
         return {node: pid for (node, pod), pid in self.cluster.web_servers().items() if pod == f"{self.name}-0"}

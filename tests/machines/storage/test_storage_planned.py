@@ -88,6 +88,7 @@ def test_a_node_that_does_not_reach_one_copy_is_a_critical_problem(cluster):
         return [one["evidence"] for one in problems if one["kind"] == "StorageUnavailable"]
 
     with cluster["a1"].dropping(f"ip daddr != {cluster['s1'].address} tcp dport 6800-6815"):
+        writer.write_to_every_osd()
         (lines,) = wait_until("the stall is a problem", evidence, 90, pause=1)
         (line,) = (one for one in lines if one.startswith("node a1: reads or writes of default/remote do not complete"))
         assert "ports 6800 to 6815 of s2, ports 6800 to 6815 of s3" in line
