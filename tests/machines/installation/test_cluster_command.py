@@ -295,7 +295,7 @@ def test_a_cluster_grows_and_shrinks_without_loss(bench):
 def test_a_machine_stays_while_it_has_the_only_copy_of_a_folder_or_an_image(bench):
     workstation, (s1, s2) = boot_hosts(bench, "s1", "s2")
     workstation.skiff("cluster", "create", "--servers=2", "s1", "s2")
-    CreatedCluster(workstation, [s1, s2], [])
+    cluster = CreatedCluster(workstation, [s1, s2], [])
 
     app = {"image": IMAGE, "command": ["sh", "-c", "trap exit TERM; sleep 9999 & wait"], "volumes": ["/srv/shop:/data"]}
     project = workstation.home / "compose.yaml"
@@ -306,6 +306,11 @@ def test_a_machine_stays_while_it_has_the_only_copy_of_a_folder_or_an_image(benc
     for command in ("stop", "down"):
         workstation.skiff("compose", "-f", project, command)
         assert "ONLY COPY of the folder /srv/shop" in rejected(workstation, "remove", "s2")
+
+    notes = {"name": "scratch", "hostPath": {"path": "/srv/notes", "type": "DirectoryOrCreate"}}
+    cluster.apply(workload("Deployment", "notes", web_pod(nodeName="s2", volumes=[notes])))
+    cluster.wait_for_pods(1, "notes")
+    assert "ONLY COPY of the folder /srv/notes" in rejected(workstation, "remove", "s2")
 
     # s2 cannot fetch the next image.
     block = f"ip daddr {s1.address} tcp dport 6443 tcp flags syn reject with tcp reset"

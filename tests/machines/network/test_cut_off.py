@@ -5,7 +5,18 @@ import re
 
 import pytest
 
-from harness.bench import Machine, conditions, http_get, is_ready, network_of, service, wait_until, web_pod, workload
+from harness.bench import (
+    Cluster,
+    Machine,
+    conditions,
+    http_get,
+    is_ready,
+    network_of,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 from harness.places import WIREGUARD, Router
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -99,3 +110,20 @@ def test_a_cut_off_node_names_the_cause_and_is_avoided_until_its_pods_respond(be
     assert responders(cloud, pods["cloud"]) == set(pods.values())
     apply(cloud, workload("Deployment", "late", web_pod(prefer="home"), replicas=1))
     assert set(placed_pods(cloud, "late", 1).values()) == {"home"}
+
+
+def test_a_node_that_loses_only_large_pod_packets_is_a_problem(bench):
+    cluster = Cluster(bench, servers=1, agents=2)
+    server = cluster["s1"]
+
+    def is_unavailable():
+        return conditions(get(server, "node", "a2")).get("NetworkUnavailable") == "True"
+
+    # No path MTU is this low, so the node cannot adapt to it.
+    with cluster["a2"].dropping("ip daddr 10.42.0.0/16 meta length > 500"):
+        wait_until("the node has noticed", is_unavailable, timeout=180, pause=1)
+        (problem,) = wait_until("the node is a problem", lambda: paths_problems(server))
+        assert problem["summary"] == "node a2 has no fully working path to the pods of another node"
+
+    wait_until("the problem ends", lambda: not paths_problems(server))
+    assert not is_unavailable()
