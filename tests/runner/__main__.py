@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from runner import leftovers, resume
-from runner.plan import ROOT, Planner, Stage, with_arguments
+from runner.plan import ROOT, Planner, Stage, is_slow_cpu, with_arguments
 from runner.results import Result, totals
 from runner.stages import interrupt, interrupted, invoking_user, run_stages
 
@@ -126,7 +126,8 @@ def run_shards(shards: dict[str, list[Stage]], target: Path, digest: str | None,
 def main() -> int:
     options, extra = parse_arguments()
     has_recordings = "SKIFF_GOLDEN" in os.environ or RECORDINGS.is_dir()
-    planner = Planner(options.target, sys.executable, len(os.sched_getaffinity(0)), has_recordings)
+    has_slow_cpus = is_slow_cpu(Path("/proc/cpuinfo").read_text())
+    planner = Planner(options.target, sys.executable, len(os.sched_getaffinity(0)), has_recordings, has_slow_cpus)
     if options.list_shards:
         print(*planner.shards(), sep="\n")
         return 0

@@ -44,17 +44,23 @@ def in_background(part: Part) -> Part:
     return dataclasses.replace(part, command=("nice", "-n", "5", *part.command), needs_root=False)
 
 
+def is_slow_cpu(cpuinfo: str) -> bool:
+    """Whether a processor lacks SHA-256 instructions. Such a model is old, and test nodes hash large files."""
+    return {"sha_ni", "sha2"}.isdisjoint(cpuinfo.split())
+
+
 @dataclass(frozen=True)
 class Planner:
     target: Path
     python: str
     cpus: int
     has_recordings: bool
+    has_slow_cpus: bool = False
 
     @property
     def workers(self) -> int:
-        """Tests at a time, for each runner. Cluster tests wait for more than half of their time."""
-        return min(2 * self.cpus, 12)
+        """Tests at a time, for each runner. Cluster tests wait for more than half of their time on fast processors."""
+        return min(self.cpus if self.has_slow_cpus else 2 * self.cpus, 12)
 
     def nextest(self, name: str, ignored: str, selection: str, workers: int) -> Part:
         excluded = NEVER if self.has_recordings else f"{NEVER} or {RECORDED}"

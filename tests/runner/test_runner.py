@@ -3,7 +3,7 @@
 import pytest
 
 from runner import resume
-from runner.plan import MACHINES, Part, Planner, machine_shards, rust_shards
+from runner.plan import MACHINES, Part, Planner, is_slow_cpu, machine_shards, rust_shards
 from runner.results import Result, count_tests
 
 
@@ -45,6 +45,19 @@ def test_closing_lines_are_counted(log, exit_code, counts):
 )
 def test_a_filter_excuses_only_an_empty_selection(framework, exit_code, counts):
     assert count_tests(Part("part", (), framework, may_be_empty=True), "", exit_code) == counts
+
+
+@pytest.mark.parametrize(
+    ("cpuinfo", "workers"),
+    [
+        ("flags\t\t: avx2 sha_ni xsaveopt\n", 4),
+        ("flags\t\t: avx2 xsaveopt\n", 2),
+        ("Features\t: fp asimd sha1 sha2\n", 4),
+        ("Features\t: fp asimd evtstrm crc32\n", 2),
+    ],
+)
+def test_slow_processors_run_fewer_clusters_at_a_time(tmp_path, cpuinfo, workers):
+    assert Planner(tmp_path, "python", 2, has_recordings=False, has_slow_cpus=is_slow_cpu(cpuinfo)).workers == workers
 
 
 def test_long_system_includes_the_long_rust_tests(tmp_path):
