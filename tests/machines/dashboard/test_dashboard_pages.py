@@ -359,6 +359,10 @@ def test_pages_keep_their_state_while_disconnected_and_recover(cluster, dashboar
         tabs[route].goto(f"{dashboard.url}#/{route}")
         expect(tabs[route].get_by_role("group", name="Pods")).to_contain_text("web-")
 
+    listing = page.context.new_page()
+    listing.goto(f"{dashboard.url}#/workloads")
+    expect(listing.get_by_role("main")).to_contain_text("talksReady")
+
     cluster["s1"].stop()
     try:
         expect(main).to_contain_text(re.compile("Reconnecting to the cluster.*Reconnecting to the log.*hello"))
@@ -367,8 +371,9 @@ def test_pages_keep_their_state_while_disconnected_and_recover(cluster, dashboar
             expect(tab.get_by_role("button", name=action)).to_be_disabled()
             tab.get_by_role("button", name=action).press("Enter")
             expect(tab.get_by_role("main")).to_contain_text(f"{action} is unavailable: the cluster is unreachable")
+        expect(listing.get_by_role("main")).to_contain_text(re.compile("Reconnecting to the cluster.*talksReady"))
         dashboard.go("workloads")
-        expect(main).to_contain_text(re.compile("Cannot load workloads.*talksReady"))
+        expect(main).to_contain_text("Cannot load workloads")
         dashboard.go("actions")
         page.get_by_label("YAML").fill("kind: Pod")
         expect(page.get_by_role("button", name="Review changes")).to_be_disabled()
