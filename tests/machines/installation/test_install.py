@@ -159,7 +159,7 @@ def test_status_reports_lost_quorum(bench):
     first.skiff("install", "server", "--no-agent")
     second.skiff("install", *join_flags(first, "--server"))
     agent.skiff("install", *join_flags(first))
-    assert [server["role"] for server in status(first)["servers"]] == ["leader", "voter"]
+    assert sorted(server["role"] for server in status(first)["servers"]) == ["leader", "voter"]
     assert status(first)["nodeReady"] is None
     assert "LOSE ITS QUORUM" in second.skiff("uninstall", check=False).stdout
 

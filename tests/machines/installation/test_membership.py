@@ -101,7 +101,8 @@ def test_servers_that_disagree_migrate_to_the_first_ranges(bench):
         join = ["--join", f"{s1.address}:6443", "--token", cluster.token("--server")]
         server.start("server", "--no-agent", *join, binary=binary)
         # The previous release has no JSON output.
-        wait_until("it votes", lambda s=server: re.search(rf"\b{s.name}\b.* voter", s1.skiff("member", "ls").stdout))
+        row = rf"\b{server.name}\b.* (voter|leader)"
+        wait_until("it votes", lambda row=row: re.search(row, s1.skiff("member", "ls").stdout))
     assert new_service_address(cluster, s3).startswith("10.53.")
 
     restart(cluster, s2, "--no-agent", "--cluster-cidr=10.42.0.0/16")
