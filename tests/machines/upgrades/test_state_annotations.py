@@ -49,7 +49,9 @@ def test_hosts_keep_their_owners_and_workloads_their_state(bench):
     )
 
     # A replacement has no annotations, and a new event shows who owns the host after it.
-    cluster.kubectl("replace", "-f", "-", input=json.dumps(ingress("default", "new.test", "shop.test")))
+    # Without `--raw`, kubectl adds the version that it has read, which conflicts with an update of the status.
+    replacement = json.dumps(ingress("default", "new.test", "shop.test"))
+    cluster.kubectl("replace", "--raw", INGRESSES.format("default"), "-f", "-", input=replacement)
     cluster.kubectl("delete", "events", "--all-namespaces", "--field-selector=reason=HostTaken")
     cluster["s1"].restart(binary=BINARY)
     assert wait_until("the conflict is reported", losers) == {"default"}
