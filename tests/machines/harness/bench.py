@@ -539,6 +539,17 @@ class Cluster:
     def apply(self, *objects):
         self.kubectl("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
+    def wait_until_upgradable(self):
+        """A process hashes its binary for its first status. On a busy host, `skiff upgrade` does not wait that long."""
+
+        def is_upgradable(machine):
+            kind = "servers" if machine in self.servers else "nodes"
+            path = f"/skiff/admin/upgrade/{kind}/{machine.name}/status"
+            return not json.loads(self.kubectl("create", "--raw", path, "-f", "/dev/null").stdout)["problem"]
+
+        for machine in self.machines:
+            wait_until(f"{machine.name} is ready for an upgrade", lambda m=machine: is_upgradable(m), 120)
+
     def suspect_quickly(self, machine):
         """Gives one node the default suspicion timeout. Call it just before the fault, in a test that is not `alone`."""
         self.kubectl("annotate", "--overwrite", "node", machine.name, f"{SUSPICION_TIMEOUT}=1s")

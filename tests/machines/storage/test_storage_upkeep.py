@@ -275,6 +275,7 @@ def test_a_cluster_of_release_0_3_upgrades_under_load_and_gets_a_manager(bench):
     cluster = StorageCluster(bench, enable=False, kind=InstalledMachine, binary=INSTALLED)
     cluster.skiff("build", "--push", "-t", "ceph:next", "-", input=f"FROM {CEPH_IMAGE}\nLABEL version=next\n")
     cluster.skiff("image", "import", ceph_archive(old))
+    cluster.wait_until_upgradable()
     cluster.enable("2Gi")
     database = Database(cluster, prefer="s2")
 

@@ -115,6 +115,7 @@ def test_upgrade_and_rollback_name_the_objects_that_they_would_not_serve(bench):
     pods = cluster.web_servers()
 
     def named_by_upgrade(binary, *flags):
+        cluster.wait_until_upgradable()
         words = ["upgrade", "--kubeconfig", cluster.kubeconfig, "--binary", bench.dir / binary, "--min-ready=1"]
         before_changes = bench.run(BINARY, *words, *flags, timeout=600).stderr.partition("sending and verifying")[0]
         warnings = re.findall(r"^warning: (?:with the new binary, )?(.*)", before_changes, re.MULTILINE)

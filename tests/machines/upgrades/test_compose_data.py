@@ -103,6 +103,7 @@ class Twins:
 def upgrade(cluster):
     run("strip", "-o", cluster.bench.dir / "new", BINARY)
     flags = ["--kubeconfig", cluster.kubeconfig, "--binary", cluster.bench.dir / "new", "--min-ready=1"]
+    cluster.wait_until_upgradable()
     cluster.bench.run(BINARY, "upgrade", *flags, timeout=600)
 
 

@@ -5,7 +5,6 @@ A release is the binary under test with its name appended.
 
 import contextlib
 import hashlib
-import json
 import os
 import re
 import signal
@@ -83,19 +82,8 @@ def start_cluster(bench, release, servers):
     ports = [{"port": 80, "targetPort": 8080, "nodePort": NODE_PORT}]
     cluster.apply(workload("DaemonSet", "web", web_pod()), service("web", "10.43.0.101", type="NodePort", ports=ports))
     cluster.wait_for_pods(len(cluster.machines))
-
-    for index, machine in enumerate(cluster.machines):
-        wait_for_status(cluster, "servers" if index < servers else "nodes", machine.name)
-
+    cluster.wait_until_upgradable()
     return cluster
-
-
-def wait_for_status(cluster, kind, name):
-    """A process hashes its binary for its first status. On a busy host that takes longer than the command waits."""
-    request = ["create", "--raw", f"/skiff/admin/upgrade/{kind}/{name}/status", "-f", "/dev/null"]
-    wait_until(
-        f"{name} is ready for an upgrade", lambda: not json.loads(cluster.kubectl(*request).stdout)["problem"], 120
-    )
 
 
 @pytest.fixture(scope="module")
