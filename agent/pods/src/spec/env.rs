@@ -74,6 +74,14 @@ pub fn environment(
     Ok(env.list)
 }
 
+/// Whether a variable comes from a ConfigMap or a Secret.
+pub fn references_objects(container: &Container) -> bool {
+    let has_whole_objects = container.env_from.as_ref().is_some_and(|sources| !sources.is_empty());
+    let mut sources = container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref());
+
+    has_whole_objects || sources.any(|source| source.config_map_key_ref.is_some() || source.secret_key_ref.is_some())
+}
+
 /// Overhead per variable: its pointer, terminators and the entries here.
 const VARIABLE_BYTES: usize = 32;
 
@@ -223,6 +231,23 @@ mod tests {
         desired.secrets.insert(("n".into(), "s".into()), Arc::new(skiff_json::from_value(secret).unwrap()));
         desired.services.insert(("n".into(), "my-web".into()), Arc::new(skiff_json::from_value(service).unwrap()));
         desired
+    }
+
+    #[test]
+    fn only_config_maps_and_secrets_are_referenced_objects() {
+        let variable = |source| json!({"name": "c", "env": [{"name": "A", "valueFrom": source}]});
+        let cases = [
+            (json!({"name": "c", "envFrom": [], "env": [{"name": "A", "value": "x"}]}), false),
+            (variable(json!({"fieldRef": {"fieldPath": "metadata.name"}})), false),
+            (variable(json!({"configMapKeyRef": {"name": "cm", "key": "a"}})), true),
+            (variable(json!({"secretKeyRef": {"name": "s", "key": "pw", "optional": true}})), true),
+            (json!({"name": "c", "envFrom": [{"secretRef": {"name": "s", "optional": true}}]}), true),
+        ];
+
+        for (container, expected) in cases {
+            let container: Container = skiff_json::from_value(container).unwrap();
+            assert_eq!(references_objects(&container), expected, "{container:?}");
+        }
     }
 
     #[test]

@@ -11,8 +11,9 @@ use crate::probes::check::{CheckFailure, ProbeCheck};
 use crate::probes::http::HttpGet;
 use crate::probes::target::ProbeTarget;
 use crate::spec::admit;
+use crate::spec::critical::is_static;
 use crate::spec::docker;
-use crate::spec::env::environment;
+use crate::spec::env::{environment, references_objects};
 use crate::spec::original;
 use crate::spec::seccomp;
 use crate::spec::translate::container_id;
@@ -35,6 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a pod waits for its fencing lease before an event reports it.
 const LEASE_WARNING_DELAY: Duration = Duration::from_secs(5);
+/// How long a container waits for the variables of Services while the agent reaches no server.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The context for starting a container.
 #[derive(Clone)]
@@ -85,6 +88,8 @@ pub enum StartError {
 impl ContainerStarter {
     /// Starts an instance.
     pub async fn start(&self, container: &Container, attempt: u32) -> Result<Started, StartError> {
+        self.wait_for_desired_state(container).await?;
+
         let image = container.image.clone().unwrap_or_default();
         let image = self.container_image(container, image).await?;
         if container.command.as_deref().is_some_and(|command| command == [INSPECT_COMMAND]) {
@@ -100,6 +105,28 @@ impl ContainerStarter {
             self.ctx.event(&self.pod, Some(&container.name), true, "Failed", format!("Error: {message}")).await;
         }
         started
+    }
+
+    /// A restarted agent finds its pods before it receives any object, and would take optional ones for absent. A
+    /// container that references none must restart without a server too, so its wait is limited.
+    async fn wait_for_desired_state(&self, container: &Container) -> Result<(), StartError> {
+        if self.ctx.now().synced || is_static(&self.pod) {
+            return Ok(());
+        }
+
+        let mut desired = self.ctx.desired.clone();
+        // The channel closes when the agent stops.
+        let synced = async { desired.wait_for(|state| state.synced).await.is_ok() };
+
+        tokio::select! {
+            true = log_if_slow("the cluster's state from a server", synced) => Ok(()),
+            () = self.cancel.cancelled() => Err(StartError::Cancelled),
+            () = tokio::time::sleep(SERVICES_TIMEOUT), if !references_objects(container) => {
+                let message = "Starting without the variables of Services: the agent has not reached a server yet";
+                self.event(container, true, "ServicesUnknown", message.into()).await;
+                Ok(())
+            }
+        }
     }
 
     /// Ensures that the container's image is present. If the pod expects another image under the tag than the cached

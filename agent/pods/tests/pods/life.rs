@@ -14,6 +14,7 @@ pub const TESTS: &[Test] = &[
     ("life::hooks_and_grace", hooks_and_grace),
     ("life::a_sidecar_outlives_the_rest", a_sidecar_outlives_the_rest),
     ("life::restarted_agent_adopts_pods", restarted_agent_adopts_pods),
+    ("life::restarted_agent_omits_no_optional_variable", restarted_agent_omits_no_optional_variable),
     ("life::recreates_lost_sandbox", recreates_lost_sandbox),
     ("life::panic_affects_only_one_pod", panic_affects_only_one_pod),
 ];
@@ -305,6 +306,48 @@ fn restarted_agent_adopts_pods() -> Result<(), Failed> {
         let visible =
             node.pods.as_ref().and_then(|pods| pods.streams().get("default", "stays")).ok_or("not visible")?;
         equal(visible.sandbox.and_then(|made| made.container("main-0")).map(|state| state.pid), pid)
+    })
+}
+
+fn restarted_agent_omits_no_optional_variable() -> Result<(), Failed> {
+    with(async |node| {
+        let map = skiff_json::from_value(json!({"metadata": {}, "data": {"MODE": "strict"}}))?;
+        let key = ("default".to_owned(), "settings".to_owned());
+
+        // It is Ready either way. Only its log shows the difference.
+        let mut container = sh("echo mode=$MODE; sleep 1000");
+        container["envFrom"] = json!([{"configMapRef": {"name": "settings", "optional": true}}]);
+        node.apply("configured", json!({"spec": {"containers": [container]}}));
+        node.apply("plain", json!({"spec": {"containers": [sh("sleep 1000")]}}));
+
+        let mut sandboxes = Vec::new();
+        for name in ["configured", "plain"] {
+            node.until_ready(name).await?;
+            let visible = node.pods.as_ref().and_then(|pods| pods.streams().get("default", name));
+            sandboxes.push(visible.and_then(|pod| pod.sandbox).ok_or("no sandbox")?);
+        }
+
+        node.stop_agent();
+        for sandbox in &sandboxes {
+            sandbox.signal("main-0", libc::SIGKILL, true).await?;
+            sandbox.wait_exit("main-0").await?;
+        }
+
+        node.change(|desired| desired.synced = false);
+        node.start_agent().await?;
+        node.until("the plain container restarts without a server", |news| {
+            news.statuses.get("plain").is_some_and(|status| {
+                status.container_statuses.as_ref().is_some_and(|list| list[0].restart_count == 1) && ready(status)
+            })
+        })
+        .await?;
+        node.assert_event("ServicesUnknown", "has not reached a server")?;
+
+        node.change(|desired| {
+            desired.config_maps.insert(key, std::sync::Arc::new(map));
+            desired.synced = true;
+        });
+        node.until_log("configured", "main", "mode=strict\n").await
     })
 }
 
