@@ -4,6 +4,7 @@ use crate::wire::{self, Message};
 use crate::{Cidr, Result, socket::Socket};
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::time::{Duration, Instant};
 
 const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
@@ -15,6 +16,9 @@ const IFLA_VXLAN_LOCAL6: u16 = 17;
 const VETH_INFO_PEER: u16 = 1;
 const IFINFO_LENGTH: usize = 16;
 const UP: u32 = libc::IFF_UP as u32;
+const OPERATIONAL: &[u8] = &[libc::IF_OPER_UP as u8];
+const CARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const CARRIER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A link-layer address.
 pub type Mac = [u8; 6];
@@ -130,6 +134,30 @@ impl Rt {
             self.socket.query(&format!("find the device {name}"), message, |payload| link = parse_link(payload)),
         )?;
         Ok(link)
+    }
+
+    /// Waits until a device that has just got its carrier can send. Until a kernel worker has handled that event, the
+    /// veth end that came up first drops every packet. Recent kernels handle it as part of the first query.
+    ///
+    /// A timeout is not an error, because the device starts to work by itself.
+    pub fn wait_for_carrier(&mut self, name: &str) -> Result<()> {
+        let deadline = Instant::now() + CARRIER_TIMEOUT;
+        while !self.is_operational(name)? && Instant::now() < deadline {
+            std::thread::sleep(CARRIER_POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn is_operational(&mut self, name: &str) -> Result<bool> {
+        let mut message = Message::new(libc::RTM_GETLINK, 0);
+        message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
+
+        let mut is_operational = false;
+        self.socket.query(&format!("read the state of the device {name}"), message, |payload| {
+            let attributes = payload.get(IFINFO_LENGTH..).unwrap_or_default();
+            is_operational = wire::find(attributes, libc::IFLA_OPERSTATE) == Some(OPERATIONAL);
+        })?;
+        Ok(is_operational)
     }
 
     /// Creates a veth pair. Each end can be created directly in a different namespace.

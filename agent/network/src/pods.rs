@@ -100,7 +100,8 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
         })??;
         bring_up(rt, index, spec.ips)?;
         spec.options.ingress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))?;
-        netns::inside_file(spec.pod, || configure_inside(spec))?
+        netns::inside_file(spec.pod, || configure_inside(spec))??;
+        rt.wait_for_carrier(&name)
     })();
 
     if let Err(error) = configured {

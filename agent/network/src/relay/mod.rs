@@ -82,6 +82,7 @@ impl Relay {
         // A device that loses its last address loses its routes.
         side.rt.add_address(Address::host(side.device, IpAddr::from([169, 254, 1, 2]), libc::RT_SCOPE_LINK))?;
         pods::add_default_route(&mut side.rt, side.device, node_ip)?;
+        rt.wait_for_carrier(name)?;
 
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;

@@ -1,13 +1,13 @@
 //! Tests of session affinity, bandwidth limits, path probes and address announcements.
 
-use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, sh, two_nodes};
+use crate::nodes::{TestPod, of_families, open, path_of, pod, pod_with_options, request, serve, sh, two_nodes};
 use crate::{SERVICE, service};
 use skiff_netlink::netns;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
 use skiff_network::{Network, Overlay, PodNetworkOptions, Protocol, ServiceState};
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 #[tokio::test]
@@ -139,4 +139,25 @@ async fn announces_moved_address_to_neighbours() {
     }
     assert!(one.network.announce([one.ip].into()).await.is_err());
     assert!(!ip(&one, "address show dynamic").contains("200/"));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn first_packet_reaches_a_new_pod() {
+    let [one, _two] = two_nodes("first", Overlay::Auto).await;
+    let sender = netns::inside_file(&one.namespace, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+
+    for number in 0..100 {
+        let uid = format!("pod-{number}");
+        let namespace = netns::create().unwrap();
+        let receiver = netns::inside_file(&namespace, || UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
+        receiver.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+
+        one.network.set_policies(open(&[&uid])).await.unwrap();
+        let ips = one.network.attach(&uid, &path_of(&namespace), PodNetworkOptions::default()).await.unwrap();
+
+        sender.send_to(b"x", (ips[0], 80)).unwrap();
+        assert_eq!(receiver.recv(&mut [0; 8]).ok(), Some(1), "{uid}");
+        one.network.detach(&uid).await.unwrap();
+    }
 }
