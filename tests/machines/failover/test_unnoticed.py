@@ -77,6 +77,8 @@ def visitors_of_site(bench, **options):
 
     failed = len(visitors.failures())
     print(f"{failed} of {len(visitors.visits)} requests failed; the slowest took {visitors.longest_wait():.1f} s")
+    for visit in visitors.failures():
+        print(visit)
 
 
 def check_writes(visitors, applied):
@@ -174,6 +176,6 @@ def test_no_read_fails_when_any_machine_loses_power(bench):
             print(f"cut {number + 1}: {victim.name}, {is_holder=}, {len(visitors.failures())} failures so far")
 
     reads = [visit for visit in visitors.failures() if not visit.is_write]
-    print(f"{len(reads)} of them were reads")
+    print(f"{len(reads)} of them were reads; the cuts were {cuts}")
     assert [visit for visit in reads if not any(is_excused(visit, cut) for cut in cuts)] == []
     check_writes(visitors, applied)
