@@ -10,7 +10,7 @@ pub mod handover;
 mod layout;
 
 use self::layout::{LEAF, Layout, V2_CONTROLLERS};
-use crate::error::{Context, Result, on};
+use crate::error::{Context, Error, Result, on};
 use crate::spec::{DetailedStats, Resources, Stats};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -19,6 +19,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+/// One removal of an ancestor can fail an attempt in each v1 hierarchy.
+const CREATE_ATTEMPTS: usize = 32;
 
 /// A cgroup: one directory on v2, one per controller on v1.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +35,20 @@ pub struct Cgroup {
 impl Cgroup {
     /// Creates the cgroup `parent` outside the caller's service or session, ready for children. A leading `/` selects
     /// the root of the hierarchy on version 1 too.
+    ///
+    /// Local clusters share an ancestor, which one that stops removes if it is empty. Creation then starts over.
     pub fn parent(parent: &str) -> Result<Cgroup> {
+        for _ in 1..CREATE_ATTEMPTS {
+            match Cgroup::create_path(parent) {
+                Err(Error::Io { source, .. }) if matches!(source.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => {
+                }
+                result => return result,
+            }
+        }
+        Cgroup::create_path(parent)
+    }
+
+    fn create_path(parent: &str) -> Result<Cgroup> {
         let layout = Layout::of_self()?;
         let mut group = match parent.strip_prefix('/') {
             Some(_) => layout.root,
@@ -569,6 +585,28 @@ mod tests {
             ("0::/skiff/pod-b/c-0/init\n", None),
         ] {
             assert_eq!(nested_path(Path::new("/cg/skiff/pod-a/c-0"), membership), expected, "{membership}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_parent_is_created_while_its_empty_ancestor_is_removed() {
+        skiff_test_support::require_root();
+        let name = format!("skiff-test-ancestor-{}", std::process::id());
+        let ancestor = Cgroup::base().unwrap().child(&name);
+        let (_, first) = &ancestor.dirs[0];
+
+        for _ in 0..50 {
+            let created = std::thread::scope(|scope| {
+                let creating = scope.spawn(|| Cgroup::parent(&format!("{name}/node")));
+                while !creating.is_finished() && fs::remove_dir(first).is_err() {}
+                creating.join().unwrap()
+            });
+            let is_whole = created.map(|group| group.dirs.iter().all(|(_, dir)| dir.is_dir()));
+
+            ancestor.child("node").destroy().unwrap();
+            ancestor.destroy().unwrap();
+            assert!(is_whole.unwrap());
         }
     }
 
