@@ -1,5 +1,5 @@
 //! Idle tracking for the ingress proxy's client connections. HTTP/2 needs this because pings would hold an idle
-//! connection open indefinitely.
+//! connection open indefinitely. It also decides when a connection to a moving address closes.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -32,7 +32,8 @@ impl Activity {
         ActivityGuard(self.clone())
     }
 
-    fn idle_since(&self) -> Instant {
+    /// The current time if a request is in flight.
+    pub fn idle_since(&self) -> Instant {
         let state = self.state();
         if state.in_flight == 0 { state.since } else { Instant::now() }
     }

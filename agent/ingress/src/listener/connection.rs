@@ -26,6 +26,7 @@ use skiff_routing::{Protocol, Transport};
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -162,19 +163,18 @@ impl ConnectionHandler {
 
     async fn serve_http<S>(&self, stream: S, origin: ClientInfo, is_http2: bool) -> io::Result<()>
     where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
     {
         let activity = Activity::new();
         let mut draining = self.proxy.draining.subscribe();
         let mut tracked = self.proxy.leaving.track(origin.local);
-        let mut leaving = pin!(tracked.due());
         let is_uploading = Arc::new(AtomicBool::new(false));
         let context = Arc::new((self.proxy.clone(), origin, is_uploading.clone()));
 
         let service_activity = activity.clone();
         let shared = context.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let activity_guard = is_http2.then(|| service_activity.begin());
+            let activity_guard = service_activity.begin();
             let shared = shared.clone();
             // Boxed once, to avoid copying the future at each step before it is spawned.
             Box::pin(async move {
@@ -197,8 +197,11 @@ impl ConnectionHandler {
         });
 
         if !is_http2 {
-            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout, leaving.as_mut());
+            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout, &mut tracked);
             let Some((stream, input, deadline)) = relayed.await? else { return Ok(()) };
+            // The request that the fast path has left may still be incomplete.
+            drop(activity.begin());
+
             let stream = Inbound::new(stream, input, is_uploading);
             let mut builder = http1::Builder::new();
             builder.timer(HeadTimer::new(deadline)).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
@@ -206,7 +209,7 @@ impl ConnectionHandler {
             tokio::select! {
                 biased;
                 result = connection.as_mut() => return result.map_err(io::Error::other),
-                () = leaving => connection.as_mut().graceful_shutdown(),
+                () = tracked.due(|| activity.idle_since()) => connection.as_mut().graceful_shutdown(),
             }
             return connection.await.map_err(io::Error::other);
         }
@@ -222,7 +225,7 @@ impl ConnectionHandler {
             result = batch.drive(connection.as_mut()) => return result,
             () = activity.idle(self.head_timeout) => {}
             () = drain => {}
-            () = leaving => {}
+            () = tracked.due(|| activity.idle_since()) => {}
         }
 
         connection.as_mut().graceful_shutdown();

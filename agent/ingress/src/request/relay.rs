@@ -9,6 +9,7 @@ use crate::backend::http1::exchange::read_head;
 use crate::backend::http1::response::Head;
 use crate::backend::pool::{CONNECT_TIMEOUT, InFlightGuard, PodEndpoint, SendError};
 use crate::backend::upstream::{Attempts, Repeat, WATCH_AFTER};
+use crate::listener::leaving::Tracked;
 use crate::request::headers::ClientInfo;
 use crate::request::proxy::{PlainRoute, Proxy, log_failure};
 use crate::request::response::LocalReply;
@@ -16,8 +17,10 @@ use crate::request::simple::{self, Routable, SimpleRequest};
 use bytes::{Buf as _, Bytes};
 use http::{HeaderValue, Method, StatusCode};
 use hyper::body::Body as _;
+use nix::sys::socket::{MsgFlags, recv};
 use std::future::poll_fn;
 use std::io::{self, Write as _};
+use std::os::fd::AsRawFd;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
@@ -54,13 +57,13 @@ struct Relayed {
 }
 
 /// Serves requests until the connection ends, or until one needs the general path. Then returns the connection, its
-/// unread input and the deadline for the head of that request. `leaving` closes an idle connection.
-pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+/// unread input and the deadline for the head of that request.
+pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
     proxy: &Proxy,
     origin: &ClientInfo,
     stream: S,
     head_timeout: Duration,
-    mut leaving: Pin<&mut impl Future<Output = ()>>,
+    tracked: &mut Tracked,
 ) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
     let mut routable = Routable::default();
@@ -71,10 +74,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     while !is_last {
         let idle_since = Instant::now();
         let deadline = idle_since + head_timeout;
-        let is_idle = client.input.bytes.is_empty();
-        let read = poll_fn(|cx| client.poll_request(idle_since, deadline, leaving.as_mut(), cx));
-        if is_idle && read.await? == 0 {
-            break;
+        if client.input.bytes.is_empty() {
+            let mut leaving = pin!(tracked.due(|| idle_since));
+            if poll_fn(|cx| client.poll_request(idle_since, deadline, leaving.as_mut(), cx)).await? == 0 {
+                break;
+            }
         }
 
         let table = proxy.table.borrow().clone();
@@ -111,7 +115,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 
 impl Exchange<'_> {
     /// The outer error is that of the client.
-    async fn run<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn run<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
         &mut self,
         route: &PlainRoute<'_>,
         path: &str,
@@ -190,7 +194,7 @@ impl Exchange<'_> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> Client<S> {
     fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
         if deadline < self.timer.deadline() {
             self.timer.as_mut().reset(deadline);
@@ -218,6 +222,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
         // Polling `leaving` takes a lock that all connections share. A busy one is closed by its next response.
         ready!(self.poll_deadline(deadline.min(idle_since + WATCH_AFTER), cx));
+
+        // A request may have arrived since the runtime last asked the kernel. If so, it will wake this task.
+        if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) == Ok(1) {
+            return Poll::Pending;
+        }
         if leaving.poll(cx).is_ready() {
             return Poll::Ready(Ok(0));
         }
@@ -282,5 +291,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.write(output, &[]).await?;
         output.shrink_to(2 * COPY_BYTES_MAX);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_does_not_close_on_a_request_that_has_just_arrived() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let expired = Instant::now();
+        let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep_until(expired)) };
+        client.timer.as_mut().await;
+
+        peer.write_all(b"POST").unwrap();
+        while recv(client.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK).is_err() {}
+        let read = poll_fn(|cx| client.poll_request(expired, expired, pin!(async {}), cx)).await;
+
+        assert_eq!(read.unwrap(), 4);
     }
 }

@@ -26,9 +26,9 @@ pub enum ResponseBody {
 
 impl ResponseBody {
     /// Marks the request as in flight until the body has been sent.
-    pub fn with_guard(mut self, guard: Option<ActivityGuard>) -> ResponseBody {
+    pub fn with_guard(mut self, guard: ActivityGuard) -> ResponseBody {
         if let ResponseBody::Streamed { _activity: slot, .. } = &mut self {
-            *slot = guard;
+            *slot = Some(guard);
         }
         self
     }
