@@ -5,6 +5,7 @@ SKIFF_ROUNDS is the number of times that each event happens.
 
 import collections
 import contextlib
+import http.client
 import os
 import socketserver
 import threading
@@ -52,11 +53,11 @@ def ledger(bench):
         server.shutdown()
 
 
-def slow_site(**spec):
+def slow_site(script=WRITE_SCRIPT, **spec):
     """One replica that takes 2 s to start, and reports each write to the ledger. It finishes its requests on SIGTERM."""
     pod = web_pod(**spec)
     container = pod["containers"][0]
-    container["env"].append({"name": "SCRIPT", "value": WRITE_SCRIPT.replace("$(", "$$(")})
+    container["env"].append({"name": "SCRIPT", "value": script.replace("$(", "$$(")})
     container["command"][2] = (
         'sleep 2; mkdir /tmp/cgi-bin; echo "$SCRIPT" >/tmp/cgi-bin/write; chmod +x /tmp/cgi-bin/write; '
         + container["command"][2].replace("trap exit", "trap 'sleep 1; exit'")
@@ -179,3 +180,25 @@ def test_no_read_fails_when_any_machine_loses_power(bench):
     print(f"{len(reads)} of them were reads; the cuts were {cuts}")
     assert [visit for visit in reads if not any(is_excused(visit, cut) for cut in cuts)] == []
     check_writes(visitors, applied)
+
+
+@pytest.mark.timeout(420)
+def test_a_stream_ends_when_its_pod_loses_power(bench):
+    cluster = InstalledCluster(bench, server_flags=FLAGS)
+    cluster.apply(*slow_site(script="#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\nbegun'\nsleep 1000"))
+    holder = settled(cluster)
+    victim = next(machine for machine in cluster.machines if machine is not holder)
+    cluster.wait_for_pods(1, "web")
+    gather(cluster, victim)
+
+    connection = http.client.HTTPConnection(VIP, timeout=180)
+    with network_of(bench.pid), contextlib.closing(connection):
+        wait_until("the site serves", lambda: http_get(VIP, host="web") is not None, 120)
+        connection.request("GET", "/cgi-bin/write", headers={"Host": "web"})
+        response = connection.getresponse()
+        assert response.read(5) == b"begun"
+
+        bench.run("ip", "link", "set", victim.name, "nomaster")
+        victim.power_off()
+        with pytest.raises(http.client.IncompleteRead):
+            response.read()

@@ -18,6 +18,7 @@ use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri, Version};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use skiff_daemon::errors::error_chain;
 use std::collections::{HashMap, HashSet};
@@ -81,6 +82,15 @@ pub struct ConnectTimeout(pub Duration);
 
 fn connect_timeout(request: &Request<Upload>) -> Duration {
     request.extensions().get::<ConnectTimeout>().map_or(CONNECT_TIMEOUT, |limit| limit.0)
+}
+
+/// Ends a connection after a minute without a packet from the pod's machine. Otherwise, the client of a download, an
+/// event stream or a TCP route would wait forever for a machine that has lost power.
+fn enable_keepalive(stream: &TcpStream) -> nix::Result<()> {
+    setsockopt(stream, sockopt::TcpKeepIdle, &15)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &5)?;
+    setsockopt(stream, sockopt::TcpKeepCount, &9)?;
+    setsockopt(stream, sockopt::KeepAlive, &true)
 }
 
 /// The reason that a request to a pod failed.
@@ -233,6 +243,7 @@ impl PodEndpoint {
     async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
         let stream = self.connect(limit).await.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
+        enable_keepalive(&stream).map_err(|error| format!("cannot enable TCP keepalive: {error}"))?;
 
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
         let handshake = timeout(BACKEND_HANDSHAKE_TIMEOUT, tls.value.connect(stream, protocol)).await;

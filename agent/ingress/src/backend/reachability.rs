@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the servers may need to suspect a silent node, including an election if it was their leader.
-const SILENCE_REPORTED_WITHIN: Duration = Duration::from_secs(10);
+pub const SILENCE_REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a running node may need to report that a pod has stopped.
 pub const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(1);
 /// Requests share the result of a probe for this long.
@@ -31,9 +31,12 @@ impl Reachability {
     /// pod and not for each request, so that a lasting fault delays only the first requests.
     pub fn news_due(&self) -> Option<Instant> {
         let (since, kind) = (*self.failing.lock())?;
-        let is_silent =
-            matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable);
-        Some(since + if is_silent { SILENCE_REPORTED_WITHIN } else { EXIT_REPORTED_WITHIN })
+        Some(since + if is_silence(kind) { SILENCE_REPORTED_WITHIN } else { EXIT_REPORTED_WITHIN })
+    }
+
+    /// Whether the pod has neither accepted nor refused the latest connection.
+    pub fn is_silent(&self) -> bool {
+        self.failing.lock().is_some_and(|(_, kind)| is_silence(kind))
     }
 
     /// Returns a recent result, or else that of `probe`. One probe runs at a time.
@@ -47,6 +50,10 @@ impl Reachability {
         *probed = Some((Instant::now(), is_reachable));
         is_reachable
     }
+}
+
+fn is_silence(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
 }
 
 #[cfg(test)]

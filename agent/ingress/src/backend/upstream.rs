@@ -5,9 +5,10 @@
 //! `docs/decisions/0062-holding-requests.md`.
 
 use crate::backend::holds::{self, Hold, HoldOutcome};
+use crate::backend::http1::body::PodBody;
 use crate::backend::pool::{BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
 use crate::backend::ramp::Turn;
-use crate::backend::reachability::EXIT_REPORTED_WITHIN;
+use crate::backend::reachability::{EXIT_REPORTED_WITHIN, SILENCE_REPORTED_WITHIN};
 use crate::request::response::LocalReply;
 use crate::routing::table::{Backend, BackendProtocol, Table};
 use http::{Method, StatusCode};
@@ -24,7 +25,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub const WATCH_AFTER: Duration = Duration::from_millis(250);
 /// How often a held request tries the pods that it could not reach.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a request in flight checks a lost pod that still responds.
+/// How often a request in flight checks a lost or replaced pod that still responds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A terminating pod that still accepts connections after this time is not about to exit at its signal.
 const EXIT_TIME: Duration = Duration::from_secs(1);
@@ -243,16 +244,19 @@ impl<'a> Attempts<'a> {
                 true => is_lost && self.repeat == Repeat::Always,
                 false => is_lost || is_withdrawn,
             };
-            if is_obsolete && after_error && pods_max > 1 && backend.healthy().next().is_some() {
+            let has_alternative = after_error && pods_max > 1 && backend.healthy().next().is_some();
+            if is_obsolete && has_alternative {
                 break;
             }
 
-            if !is_lost {
+            // This node may have missed the news of the loss. An overloaded pod is silent too, so writes stay with it.
+            let may_be_lost = is_withdrawn && has_alternative && self.repeat == Repeat::Always;
+            if !is_lost && !may_be_lost {
                 latest.changed_from(&backend).await;
-            } else if pod.is_reachable().await {
-                tokio::time::sleep(PROBE_INTERVAL).await;
-            } else {
+            } else if !pod.is_reachable().await && (is_lost || pod.reachability.is_silent()) {
                 break;
+            } else {
+                tokio::time::sleep(PROBE_INTERVAL).await;
             }
         }
 
@@ -260,6 +264,30 @@ impl<'a> Attempts<'a> {
             true => SendError::NodeLost,
             false => SendError::NotSent { reason: "the pod is gone".into() },
         }
+    }
+
+    /// Whether to keep the head of a response from the client until the body begins, so that the request can still be
+    /// repeated. Many servers write the two separately. The head of a stream, which has no length, must not wait.
+    pub fn should_await_body(&self, body: &PodBody) -> bool {
+        self.survives_node_loss() && body.is_only_announced()
+    }
+
+    /// Waits until the body begins, or until the loss of the pod would have been reported.
+    pub async fn await_body(&self, pod: &PodEndpoint, body: &mut PodBody) -> Result<(), SendError> {
+        let loss = async {
+            tokio::time::sleep(WATCH_AFTER).await;
+            timeout(SILENCE_REPORTED_WITHIN, Box::pin(self.until_lost(pod, &AtomicBool::new(true)))).await
+        };
+        tokio::select! {
+            biased;
+            read = body.read_ahead() => read.map_err(|error| SendError::of_exchange(&error, false)),
+            loss = loss => loss.map_or(Ok(()), Err),
+        }
+    }
+
+    fn survives_node_loss(&self) -> bool {
+        let Retries { pods_max, after_error, .. } = self.upstream.retries;
+        self.repeat == Repeat::Always && after_error && pods_max > 1
     }
 
     /// Records a failure. The error is the response if it is final.
@@ -285,6 +313,7 @@ impl<'a> Attempts<'a> {
 
     fn should_retry(&mut self, pod: &PodEndpoint, error: &SendError) -> bool {
         let Retries { pods_max, after_error, after_timeout } = self.upstream.retries;
+        let survives_node_loss = self.survives_node_loss();
         let history = self.history.get_or_insert_default();
         let pod_count = history.pod_count.unwrap_or(self.upstream.backend.endpoints.len());
         let may_repeat = self.repeat != Repeat::Never;
@@ -294,7 +323,7 @@ impl<'a> Attempts<'a> {
                 history.note_unreached(pod);
                 return after_error && pods_max > 1;
             }
-            SendError::NodeLost if self.repeat == Repeat::Always && after_error && pods_max > 1 => {
+            SendError::NodeLost if survives_node_loss => {
                 holds::count_repeated();
                 history.note_unreached(pod);
                 return true;

@@ -462,13 +462,19 @@ impl Proxy {
                     }
                 }
             };
+
+            let result = match result {
+                Some(Ok(mut response)) if attempts.should_await_body(response.body()) => {
+                    Box::pin(attempts.await_body(&in_flight.pod, response.body_mut())).await.map(|()| response)
+                }
+                result => result.unwrap_or(Err(SendError::TimedOut(options.answer_timeout))),
+            };
             let error = match result {
-                Some(Ok(response)) => {
+                Ok(response) => {
                     attempt.finish(Some(response.status()), uri.path());
                     return Ok((response, in_flight));
                 }
-                Some(Err(error)) => error,
-                None => SendError::TimedOut(options.answer_timeout),
+                Err(error) => error,
             };
 
             if let Some(fault) = progress.fault() {

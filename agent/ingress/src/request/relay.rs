@@ -45,7 +45,9 @@ struct Exchange<'r> {
     method: &'r Method,
     hsts: Option<&'r HeaderValue>,
     request: SimpleRequest,
-    /// The request, and then the head of the response.
+    /// The request as the pod gets it.
+    encoded: &'r [u8],
+    /// The head of the response.
     output: &'r mut Vec<u8>,
 }
 
@@ -67,6 +69,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
 ) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
     let mut routable = Routable::default();
+    let mut encoded = Vec::new();
     let mut output = Vec::new();
     let mut is_last = false;
     let hsts = proxy.headers.hsts_for(origin);
@@ -82,7 +85,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
         }
 
         let table = proxy.table.borrow().clone();
-        let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut output);
+        let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut encoded);
         let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
             let route = proxy.plain_route(&table, origin, target, &routable.request)?;
             (request.body_length as u64 <= route.terms.body_bytes_max).then_some((request, target, route))
@@ -93,8 +96,8 @@ pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
 
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
-        let mut exchange =
-            Exchange { proxy, origin, method: routable.request.method(), hsts, request, output: &mut output };
+        let method = routable.request.method();
+        let mut exchange = Exchange { proxy, origin, method, hsts, request, encoded: &encoded, output: &mut output };
         let (mut response, _in_flight) = match exchange.run(&route, target.path.path(), &mut client).await? {
             Ok((response, in_flight)) => (response, Some(in_flight)),
             Err(reply) => {
@@ -107,6 +110,8 @@ pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
         counter.finish(response.status);
         // A long response must not retain an old table.
         drop(table);
+        encoded.clear();
+        encoded.shrink_to(COPY_BYTES_MAX);
         client.respond(&mut output, &mut response).await?;
     }
 
@@ -126,7 +131,7 @@ impl Exchange<'_> {
         loop {
             let next_pod = match attempts.first_pod() {
                 Some(in_flight) => Ok(in_flight),
-                None => client.while_open(Box::pin(attempts.next_pod(2 * self.output.len()))).await?,
+                None => client.while_open(Box::pin(attempts.next_pod(2 * self.encoded.len()))).await?,
             };
             let in_flight = match next_pod {
                 Ok(in_flight) => in_flight,
@@ -157,6 +162,14 @@ impl Exchange<'_> {
                 .await?
             };
 
+            let result = match result {
+                Ok(mut response) if attempts.should_await_body(&response.body) => {
+                    let begun = Box::pin(attempts.await_body(&in_flight.pod, &mut response.body));
+                    client.while_open(begun).await?.map(|()| response)
+                }
+                result => result,
+            };
+
             attempt.finish(result.as_ref().ok().map(|response| response.status), path);
             let error = match result {
                 Ok(response) => return Ok(Ok((response, in_flight))),
@@ -173,7 +186,7 @@ impl Exchange<'_> {
         let is_reused = connection.is_reused;
         let to_send_error = |error| SendError::of_exchange(&error, is_reused);
         is_sent.store(true, Ordering::Relaxed);
-        connection.stream.write_all(self.output).await.map_err(to_send_error)?;
+        connection.stream.write_all(self.encoded).await.map_err(to_send_error)?;
         connection.stream.flush().await.map_err(to_send_error)?;
 
         let method = self.method;

@@ -75,6 +75,14 @@ impl Pod {
         }
     }
 
+    /// Accepts a request, and sends a response without its body.
+    async fn send_head(&self, framing: &str) -> TcpStream {
+        let (mut stream, _) = soon(self.listener.accept()).await.unwrap();
+        soon(stream.read_buf(&mut Vec::with_capacity(4096))).await.unwrap();
+        stream.write_all(format!("HTTP/1.1 200 OK\r\n{framing}\r\n\r\n").as_bytes()).await.unwrap();
+        stream
+    }
+
     async fn wait_for_requests(&self, count: usize) {
         drop(soon(self.seen.subscribe().wait_for(|seen| seen.len() >= count)).await);
     }
@@ -248,6 +256,98 @@ async fn only_safe_requests_in_flight_to_a_lost_pod_are_repeated() {
         expect(unsent, "pod 2").await;
         assert_eq!(spare.seen(), ["GET ", "POST unsent"]);
         assert_eq!(dead.seen().len(), 5);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_read_is_repeated_if_its_pod_is_lost_between_head_and_body() {
+    for path in &PATHS[..2] {
+        let site = Site::start(*path, "120").await;
+        let mut dead = Pod::start(1, site.protocol);
+        dead.accepting.abort();
+        site.set(&[&dead], None);
+        let read = site.send("GET", "");
+        let _connection = dead.send_head("content-length: 5").await;
+
+        dead.stop_accepting().await;
+        site.set(&[&dead], replacing(&[&dead]));
+        site.wait_for_waiting(1).await;
+
+        let spare = Pod::start(2, site.protocol);
+        site.set(&[&spare], None);
+        expect(read, "pod 2").await;
+        assert_eq!(spare.seen(), ["GET "]);
+    }
+}
+
+#[tokio::test]
+async fn a_head_reaches_the_client_even_if_its_body_is_late() {
+    let check = async |path, framing, body: &str| {
+        let site = Site::start(path, "120").await;
+        let pod = Pod::start(1, site.protocol);
+        pod.accepting.abort();
+        site.set(&[&pod], None);
+
+        let mut client = TcpStream::connect(("127.0.0.1", site.port)).await.unwrap();
+        let request = format!("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{}\r\n", site.extra_header);
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut connection = pod.send_head(framing).await;
+        soon(client.peek(&mut [0])).await.unwrap();
+
+        connection.write_all(body.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        soon(client.read_to_string(&mut response)).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200") && response.ends_with(body), "{response}");
+    };
+
+    tokio::join!(
+        check(PATHS[0], "content-length: 4", "late"),
+        check(PATHS[1], "content-length: 4", "late"),
+        check(PATHS[0], "transfer-encoding: chunked", "4\r\nlate\r\n0\r\n\r\n"),
+    );
+}
+
+#[tokio::test]
+async fn a_read_is_repeated_if_its_silent_pod_is_replaced_without_news_of_a_loss() {
+    on_each_path(async |site| {
+        let mut silent = Pod::start(1, site.protocol);
+        silent.responds.send_replace(false);
+        site.set(&[&silent], None);
+        let read = site.send("GET", "");
+        let write = site.send("POST", "once");
+        silent.wait_for_requests(2).await;
+
+        silent.stop_accepting().await;
+        let spare = Pod::start(2, site.protocol);
+        site.set(&[&spare], None);
+        expect(read, "pod 2").await;
+
+        // It was only overloaded.
+        silent.responds.send_replace(true);
+        expect(write, "pod 1").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_replaced_pod_that_has_closed_its_port_finishes_its_reads() {
+    on_each_path(async |site| {
+        let stopping = Pod::start(1, site.protocol);
+        stopping.responds.send_replace(false);
+        site.set(&[&stopping], None);
+        let read = site.send("GET", "");
+        stopping.wait_for_requests(1).await;
+
+        stopping.accepting.abort();
+        drop(stopping.listener);
+        let spare = Pod::start(2, site.protocol);
+        site.set(&[&spare], None);
+        // Long enough for a probe.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+
+        stopping.responds.send_replace(true);
+        expect(read, "pod 1").await;
     })
     .await;
 }

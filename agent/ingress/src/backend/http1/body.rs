@@ -7,6 +7,7 @@ use crate::request::client_body::LINGER_IDLE;
 use crate::request::upload::Progress;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,6 +72,24 @@ impl PodBody {
             upload,
             error: None,
         }))
+    }
+
+    /// Whether this is an HTTP/1 body of a known length, of which nothing has arrived.
+    pub fn is_only_announced(&self) -> bool {
+        let PodBody::Http1(download) = self else { return false };
+        download.upload.is_none()
+            && matches!(download.framing.decoder, Decoder::Length(1..))
+            && download.connection.as_ref().is_some_and(|connection| connection.input.bytes.is_empty())
+    }
+
+    /// Buffers the next bytes of an HTTP/1 body. It also completes at the end of the connection.
+    pub async fn read_ahead(&mut self) -> io::Result<()> {
+        if let PodBody::Http1(download) = self
+            && let Some(connection) = &mut download.connection
+        {
+            poll_fn(|cx| connection.input.poll_fill(&mut connection.stream, cx)).await?;
+        }
+        Ok(())
     }
 }
 
