@@ -4,11 +4,12 @@ A POST stores its query once for each time that it arrives, so a request that a 
 """
 
 import queue
+import select
 import signal
 import socket
 import socketserver
 import struct
-import sys
+import threading
 import time
 import uuid
 
@@ -72,11 +73,18 @@ class Handler(socketserver.StreamRequestHandler):
 def main():
     for _ in range(CONNECTIONS):
         pool.put(None)
-    # Closing the server waits for the requests in flight.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    stopping = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+
+    # Closing the server waits for the requests in flight, but resets those in its listen queue.
     socketserver.ThreadingTCPServer.request_queue_size = 1024
     with socketserver.ThreadingTCPServer(("", 8080), Handler) as server:
-        server.serve_forever()
+        while True:
+            is_stopping = stopping.is_set()
+            if select.select([server], [], [], 0.05)[0]:
+                server.handle_request()
+            elif is_stopping:
+                return
 
 
 if __name__ == "__main__":
