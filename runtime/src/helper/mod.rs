@@ -21,6 +21,7 @@ mod sandbox;
 mod seccomp;
 mod server;
 mod spawner;
+mod sub_path;
 mod user_namespace;
 mod watchdog;
 

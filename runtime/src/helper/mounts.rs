@@ -8,7 +8,7 @@
 use super::record::{SHM_DIR, state_dir};
 use super::sandbox::Sandbox;
 use super::user_namespace::{UserNamespace, as_root_of};
-use super::{base_layer, identity};
+use super::{base_layer, identity, sub_path};
 use crate::cgroup::Cgroup;
 use crate::copy_tree::{self, SpecialFiles};
 use crate::overlay::{Overlay, create_upper_dirs};
@@ -22,7 +22,7 @@ use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 const LINKS: [(&str, &str); 5] = [
@@ -441,10 +441,16 @@ fn volume_tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKin
 fn clone_volume(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
     let mut source = open(&volume.source)?;
     if !volume.sub_path.is_empty() {
+        // The links of an image are relative to its own root.
+        let mut path = PathBuf::from(&volume.sub_path);
+        if volume.layers.is_empty() {
+            path = sub_path::resolve(&volume.source, &source, &path)?;
+        }
+
         // As with a kubelet, new directories get the mode of the volume's root, so the same users can write to them.
         let mode = Mode::from_bits_truncate(fstat(&source)?.st_mode);
         let inherit = |dir: &OwnedFd| Ok(fchmod(dir, mode)?);
-        source = sys::create_dirs_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), &inherit)?;
+        source = sys::create_dirs_in_root(source.as_raw_fd(), &path, &inherit)?;
     }
     let kind = if is_dir(&source).unwrap_or(true) { EntryKind::Dir } else { EntryKind::File };
     Ok((sys::clone_tree(&source)?, kind))

@@ -145,8 +145,12 @@ fn links_in_a_volume_create_nothing_outside() -> Result<(), Failed> {
             target: target.into(),
             ..Mount::default()
         };
+        let escaping = ContainerSpec { mounts: vec![mount("link/x", "/x")], ..fixture.container("escaping", "true") };
+        rejected(&pod, escaping, "leads out of the volume").await?;
+        equal(fs::read_dir(&volume)?.count(), 1)?;
+
         let mut spec = fixture.container("c", "touch /a/file && echo written");
-        spec.mounts = vec![mount("", "/v"), mount("link/x", "/v/link/y"), mount("new/dir", "/a")];
+        spec.mounts = vec![mount("", "/v"), mount("x", "/v/link/y"), mount("new/dir", "/a")];
         (spec.cwd, spec.security.uid) = ("/v/link/z".into(), Some(1001));
         equal(fixture.run(&pod, spec).await?.1.as_str(), "written\n")?;
         equal(fs::read_dir(&outside)?.count(), 0)?;
