@@ -2,7 +2,7 @@
 //!
 //! Everything is found by its mark (route protocol, device alias, table name), so the data directory may be gone.
 
-use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, policies};
+use crate::{dns_redirect, encrypted, firewall, layout, loopback, members, peers, pods, policies};
 use anyhow::Result;
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::{Family, Nft};
@@ -42,7 +42,14 @@ pub fn remove_node(own_ranges: &[Cidr], standalone_ranges: &[Cidr]) -> Result<()
     }
 
     if let Some(mut nft) = Nft::open_if_supported()?.filter(|_| has_network) {
-        let tables = [layout::TABLE, loopback::TABLE, policies::TABLE, dns_redirect::TABLE, encrypted::GUARD_TABLE];
+        let tables = [
+            layout::TABLE,
+            loopback::TABLE,
+            policies::TABLE,
+            dns_redirect::TABLE,
+            encrypted::GUARD_TABLE,
+            members::TABLE,
+        ];
         for table in tables {
             [Family::Ipv4, Family::Ipv6].into_iter().try_for_each(|family| nft.drop_table(family, table))?;
         }

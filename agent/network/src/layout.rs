@@ -54,6 +54,8 @@ pub const MARK: u32 = 0x4000;
 
 /// `IPS_DST_NAT`: the destination of the connection was translated.
 pub(crate) const STATUS_DNAT: u32 = 1 << 5;
+/// ESTABLISHED and RELATED (enum ip_conntrack_info, as bits).
+pub(crate) const ESTABLISHED_OR_RELATED: u32 = 1 << 1 | 1 << 2;
 
 const PREROUTING: &str = "prerouting";
 const SERVICES: &str = "services";

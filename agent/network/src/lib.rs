@@ -13,7 +13,8 @@
 //! - [`encrypted`] sets up WireGuard between nodes, and [`tunnels`] keeps it working across NAT.
 //! - [`cni`] delegates pod links to CNI plugins.
 //! - `repair` restores kernel state that other programs change; [`firewall`] lets cluster traffic through the host's
-//!   firewall.
+//!   firewall, and applies its denials to published ports.
+//! - `members` closes the tunnel and the cluster's ranges to machines that are no nodes.
 //! - `saved` copies the tables to disk, for a restart without a server.
 //! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside
 //!   a temporary pod.
@@ -29,6 +30,7 @@
 //! # Invariants
 //!
 //! - A pod's link carries no traffic until its NetworkPolicies are in force, so a new pod is never unprotected.
+//! - The VXLAN device is created only after the table that limits it to members, because it accepts any sender.
 //! - With WireGuard, no pod packet for another node leaves the host unencrypted. A missing route would fall back to the
 //!   default route, so a separate table drops such packets, even while the agent is down.
 //! - A node accepts a peer's pod addresses from a relay only if it and that peer both report a tunnel to the relay, and
@@ -50,10 +52,12 @@ pub mod encrypted;
 mod fallback;
 pub mod firewall;
 mod host_ports;
+mod intervals;
 pub mod ipam;
 pub mod layout;
 pub mod listeners;
 mod loopback;
+mod members;
 mod neighbours;
 mod network;
 mod observed;
@@ -74,6 +78,7 @@ mod stack;
 mod stale_flows;
 mod sysctl;
 pub mod tunnels;
+mod values;
 pub mod virtual_ip;
 mod worker;
 

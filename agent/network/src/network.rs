@@ -4,6 +4,7 @@
 use crate::announce::Announcer;
 use crate::config::{Config, HostPort, Peer, PodNetworkOptions};
 use crate::encrypted::{self, keys::NodeKeyPair};
+use crate::members::MemberFilter;
 use crate::peers::Uplink;
 use crate::pods::{self, PROTOCOL, VethSpec};
 use crate::policies::state::Policies;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub desired: DesiredNetwork,
     announcer: Announcer,
     pub routing: Routing,
+    pub members: MemberFilter,
     /// Endpoints may have been removed since the last [`Network::settle`].
     has_lost_endpoints: bool,
     /// The tables may have changed since the repair loop saved them.
@@ -119,21 +121,35 @@ impl Network {
 
     /// Sets the full list of peers. Only changed routes are updated.
     pub async fn set_nodes(&self, peers: Vec<Peer>) -> Result<()> {
-        self.with(move |inner| inner.routing.set_nodes(&mut inner.rt, &inner.config, peers.into())).await
+        self.with(move |inner| {
+            inner.routing.peers = Some(peers.into());
+            // After a failure, the previous table still closes the tunnel.
+            let filtered = inner.sync_members();
+            inner.routing.refresh(&mut inner.rt, &inner.config).and(filtered)
+        })
+        .await
+    }
+
+    /// Lets these sources reach pods and cluster IPs as nodes do.
+    pub async fn admit_sources(&self, sources: Vec<Cidr>) -> Result<()> {
+        self.with(move |inner| {
+            inner.members.admitted = sources;
+            inner.sync_members()
+        })
+        .await
     }
 
     /// Sets the cluster's pod CIDRs. Services use them from the next [`Network::set_services`].
     pub async fn set_ranges(&self, ranges: Vec<Cidr>) -> Result<()> {
-        self.with(move |Inner { config, stacks, routing, namespace, .. }| {
+        self.with(move |Inner { config, stacks, routing, members, namespace, .. }| {
             config.extra_cidrs = ranges;
             for stack in stacks.iter_mut() {
                 stack.set_ranges(config);
             }
             if routing.encrypted.is_some() {
-                netns::inside_file(namespace, || encrypted::guard(config))?
-            } else {
-                Ok(())
+                netns::inside_file(namespace, || encrypted::guard(config))??;
             }
+            members.sync(config, routing)
         })
         .await
     }
@@ -315,6 +331,7 @@ impl Inner {
             desired: DesiredNetwork::default(),
             announcer: Announcer::default(),
             routing: Routing::default(),
+            members: MemberFilter::open(&config)?,
             has_lost_endpoints: false,
             is_unsaved: false,
             config,
@@ -327,6 +344,7 @@ impl Inner {
             .try_for_each(|link| pods::disable_accept_ra(&link.name))?;
         inner.adopt_pods(&links, &routes);
         inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
+        inner.sync_members()?;
 
         for stack in &mut inner.stacks {
             sysctl::enable_forwarding(stack.family, &links)?;
@@ -513,12 +531,21 @@ impl Inner {
     }
 
     fn set_services(&mut self, state: ServiceState) -> Result<()> {
+        let has_new_addresses = self.members.follow_services(&self.config, &self.desired.services, &state);
         self.desired.services = state;
+        if has_new_addresses {
+            self.sync_members()?;
+        }
+
         self.has_lost_endpoints |= self.reprogram()?;
         if let Err(error) = self.sync_loopback() {
             tracing::warn!("ports on the loopback are not served: {error:#}");
         }
         Ok(())
+    }
+
+    pub fn sync_members(&mut self) -> Result<()> {
+        self.members.sync(&self.config, &self.routing)
     }
 
     fn ensure_guard(&self) -> Result<()> {
@@ -552,6 +579,7 @@ impl Inner {
         }
 
         netns::inside_file(&self.namespace, || self.routing.teardown(&mut self.rt))??;
+        self.members.remove()?;
         for route in self.rt.routes()?.iter().filter(|route| route.protocol == PROTOCOL) {
             self.rt.delete_route(route)?;
         }

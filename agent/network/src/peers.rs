@@ -12,7 +12,7 @@ use std::net::IpAddr;
 pub const DEVICES: &str = "skiff.";
 /// The overlay's device, VXLAN network and UDP port (IANA's, RFC 7348).
 pub const DEVICE: &str = "skiff.vx";
-const NETWORK_ID: u32 = 0x5f;
+pub(crate) const NETWORK_ID: u32 = 0x5f;
 pub const UDP_PORT: u16 = 4789;
 
 /// Per-packet overlay overhead: IP and UDP, then WireGuard's header and tag, or VXLAN's header and Ethernet.

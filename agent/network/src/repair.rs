@@ -14,7 +14,7 @@ use crate::pods::{self, VethSpec};
 use crate::saved::Copies;
 use crate::stack::PodAttachment;
 use crate::worker::{self, Rounds, Worker};
-use crate::{encrypted, layout, loopback, policies, sysctl};
+use crate::{encrypted, layout, loopback, members, policies, sysctl};
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use skiff_netlink::monitor::{Changes, Monitor};
@@ -144,6 +144,11 @@ impl Inner {
         };
 
         // The tables that drop packets come first.
+        let is_open = changes.overrun || changes.tables.iter().any(|table| table.name == members::TABLE);
+        if is_open && self.members.invalidate() {
+            repairs.note(format!("nftables table {}{cause}", members::TABLE), self.sync_members());
+        }
+
         for name in guard.into_iter().chain([policies::TABLE, layout::TABLE, loopback::TABLE]) {
             for stack in &mut self.stacks {
                 let table = Table::new(stack.family, name);
@@ -209,7 +214,9 @@ impl Inner {
         }
         self.routing.repair_routes(&mut self.rt, &self.config, &observed, repairs);
         self.repair_pods(&observed, repairs);
-        Ok(())
+
+        // Follows the uplinks, and repeats a write that has failed.
+        self.sync_members()
     }
 
     fn repair_pods(&mut self, observed: &Observed, repairs: &mut Repairs) {

@@ -35,7 +35,7 @@ impl std::fmt::Debug for PrivateKey {
 #[derive(Debug, Default)]
 pub struct Routing {
     pub encrypted: Option<WireguardOverlay>,
-    uplinks: Vec<Uplink>,
+    pub uplinks: Vec<Uplink>,
     /// The overlay's device; 0 while there is none.
     pub tunnel: u32,
     /// Stored in case the WireGuard device must be recreated.
@@ -89,7 +89,7 @@ impl Routing {
         Ok(routing)
     }
 
-    pub fn set_nodes(&mut self, rt: &mut Rt, config: &Config, peers: Arc<[Peer]>) -> Result<()> {
+    fn set_nodes(&mut self, rt: &mut Rt, config: &Config, peers: Arc<[Peer]>) -> Result<()> {
         let mut desired = peers::desired_paths(config, &self.uplinks, &peers);
         self.add_detours(config, &peers, &mut desired);
         self.peers = Some(peers);
@@ -126,6 +126,25 @@ impl Routing {
             }
         }
         outcome
+    }
+
+    /// The addresses of the other nodes. Until the first list arrives, they come from an earlier process's routes.
+    pub fn peer_addresses(&self) -> Vec<Cidr> {
+        let ips: BTreeSet<_> = match &self.peers {
+            Some(peers) => {
+                peers.iter().flat_map(|peer| peer.node_ips.iter().chain(&peer.external_ips)).copied().collect()
+            }
+            None => self.paths.values().map(|path| path.node_ip()).collect(),
+        };
+        ips.into_iter().filter(|ip| !ip.is_unspecified()).map(Cidr::host).collect()
+    }
+
+    /// Like [`Routing::peer_addresses`], for their pod ranges.
+    pub fn peer_ranges(&self) -> Vec<Cidr> {
+        match &self.peers {
+            Some(peers) => peers.iter().flat_map(|peer| &peer.pod_cidrs).copied().collect(),
+            None => self.paths.keys().copied().collect(),
+        }
     }
 
     pub fn mesh<'a>(&'a self, config: &'a Config) -> Mesh<'a> {
@@ -166,7 +185,7 @@ impl Routing {
         });
     }
 
-    /// Applies the known peers again, after the detours or the uplinks have changed.
+    /// Applies the peers, after they, the detours or the uplinks have changed.
     pub fn refresh(&mut self, rt: &mut Rt, config: &Config) -> Result<()> {
         self.peers.clone().map_or(Ok(()), |peers| self.set_nodes(rt, config, peers))
     }

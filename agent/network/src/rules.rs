@@ -218,6 +218,36 @@ impl ServiceState {
         ports
     }
 
+    /// The ports that outside clients can connect to.
+    pub(crate) fn published_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        self.ports.iter().flat_map(|(key, port)| {
+            let has_address = !port.external_ips.is_empty() || !port.balancer_ips.is_empty();
+            has_address.then_some(key.port).into_iter().chain(port.node_port).map(|number| (key.protocol, number))
+        })
+    }
+
+    /// By how much the number of uses of each cluster IP differs in `newer`.
+    pub(crate) fn cluster_ip_changes(&self, newer: &ServiceState) -> BTreeMap<IpAddr, isize> {
+        fn signed<'a, K, V>(difference: DiffItem<'a, 'a, K, V>) -> Vec<(&'a V, isize)> {
+            match difference {
+                DiffItem::Add(_, new) => vec![(new, 1)],
+                DiffItem::Update { old: (_, old), new: (_, new) } => vec![(old, -1), (new, 1)],
+                DiffItem::Remove(_, old) => vec![(old, -1)],
+            }
+        }
+
+        let ports = self.ports.diff(&newer.ports).flat_map(signed).map(|(port, sign)| (&port.cluster_ips, sign));
+        let translations = self.all_ports.services.diff(&newer.all_ports.services).flat_map(signed);
+
+        let mut changes = BTreeMap::new();
+        for (ips, sign) in ports.chain(translations.map(|(translation, sign)| (&translation.cluster_ips, sign))) {
+            for ip in ips {
+                *changes.entry(*ip).or_default() += sign;
+            }
+        }
+        changes
+    }
+
     /// The ports that differ in `newer`, with their new values.
     pub fn differences<'a>(
         &'a self,

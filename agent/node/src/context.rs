@@ -42,6 +42,8 @@ pub struct Agent {
     pub applied_revision: watch::Sender<Option<u64>>,
     /// The load balancer addresses that this node holds.
     pub announced_ips: watch::Sender<BTreeSet<IpAddr>>,
+    /// The denials of the host's firewall that do not apply to published ports.
+    pub firewall_bypasses: watch::Sender<BTreeSet<skiff_network::firewall::Bypass>>,
     /// The nodes whose endpoints this node avoids without waiting for a leader.
     pub dead_nodes: watch::Sender<BTreeSet<String>>,
     /// The nodes whose pod addresses have stopped responding to this one.
@@ -83,6 +85,7 @@ impl Agent {
             tunnels: watch::Sender::default(),
             applied_revision: watch::Sender::default(),
             announced_ips: watch::Sender::default(),
+            firewall_bypasses: watch::Sender::default(),
             dead_nodes: watch::Sender::default(),
             unreachable_nodes: watch::Sender::default(),
             options,
@@ -161,5 +164,8 @@ async fn start_network(
         "--overlay wireguard cannot distinguish CNI interfaces from the physical network: omit --cni-dir, or use a plugin that encrypts"
     );
 
-    tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
+    let network =
+        tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")?;
+    network.admit_sources(options.network.pod_network_from.clone()).await?;
+    Ok(network)
 }

@@ -160,13 +160,15 @@ fn spawn_network_tasks(tasks: &AgentTasks) {
 }
 
 async fn maintain_firewall(agent: &'static Agent) -> TaskResult {
-    if agent.options.network.no_firewall_rules {
-        return skiff_network::firewall::withdraw();
+    let may_accept = !agent.options.network.no_firewall_rules;
+    if !may_accept {
+        skiff_network::firewall::withdraw_for_server()?;
     }
 
     let servers = move || agent.link.servers().iter().flat_map(|server| server.parse()).collect();
     let ports = move || [agent.ports().to_vec(), agent.storage.ports()].concat();
-    agent.network.start_firewall(ports, servers)?.follow(tasks::report).await
+    let on_bypasses = move |bypasses| agent.firewall_bypasses.send_modify(|known| *known = bypasses);
+    agent.network.start_firewall(may_accept, ports, servers, on_bypasses)?.follow(tasks::report).await
 }
 
 async fn repair_network(agent: &'static Agent) -> TaskResult {

@@ -4,6 +4,8 @@ use crate::findings::{Findings, ago};
 use crate::observations::{Contact, Observations};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use skiff_health::observed::BypassedDenial;
+use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_objects::ingress;
 use skiff_types::plural::count;
@@ -181,5 +183,26 @@ fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Probl
         let problem = new(Kind::HostFault, Severity::Critical, seen.now, summary, "run `skiff status` on it");
         problems.push(problem.with_evidence(faults.iter().cloned()));
     }
+
+    problems.extend(report.and_then(|report| firewall_problem(name, &report.bypassed_denials, seen.now)));
     problems
+}
+
+fn firewall_problem(name: &str, denials: &[BypassedDenial], now: Timestamp) -> Option<Problem> {
+    if denials.is_empty() {
+        return None;
+    }
+
+    let ports = names(denials.iter().map(|denial| denial.port.as_str()).collect::<BTreeSet<_>>());
+    let firewalls = names(denials.iter().map(|denial| denial.firewall.as_str()).collect::<BTreeSet<_>>());
+    let summary = format!("node {name} publishes {ports} in spite of a firewall rule of {firewalls}");
+    let next_step = "deny by port, address or interface alone, move the rule to a prerouting chain \
+                     (`iptables -t raw`), or stop publishing the port";
+
+    let evidence = denials.iter().map(|BypassedDenial { chain, condition, .. }| {
+        format!("Skiff cannot evaluate a rule in the chain {chain} ({condition})")
+    });
+    let problem =
+        Problem::new(Kind::FirewallBypassed, Subject::machine(name), Severity::Warning, now, summary, next_step);
+    Some(problem.with_evidence(evidence.collect::<BTreeSet<_>>()))
 }

@@ -35,6 +35,19 @@ pub struct NodeHealth {
     pub failing_tasks: Vec<FailingTask>,
     /// Faults of the host or the agent, each with its next step.
     pub faults: Vec<String>,
+    pub bypassed_denials: Vec<BypassedDenial>,
+}
+
+/// A rule of the host's firewall that denies a published port, and that the node cannot apply to it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BypassedDenial {
+    /// For example `5432/tcp`.
+    pub port: String,
+    pub firewall: String,
+    /// The chain of the rule that the node cannot evaluate.
+    pub chain: String,
+    /// The name of that rule's condition, such as `limit`.
+    pub condition: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -108,6 +108,7 @@ pub enum Kind {
     NodePressure,
     HostFault,
     IngressPortTaken,
+    FirewallBypassed,
     DiskStalled,
     DiskFull,
     DiskFilling,

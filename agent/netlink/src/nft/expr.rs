@@ -30,6 +30,13 @@ pub enum Load {
     SourcePort,
     /// One byte of a TCP header (RFC 9293, 3.1).
     TcpFlags,
+    /// The network identifier in a UDP datagram, three bytes (RFC 7348, 5).
+    VxlanNetwork,
+    /// The connection's destination before NAT.
+    OriginalDestination,
+    OriginalPort,
+    /// The input device's index, in host byte order.
+    InputIndex,
     Mark,
     /// The conntrack state bits, in host byte order.
     ConnectionState,
@@ -52,6 +59,8 @@ pub enum Expr {
     /// Matches if the register equals the bytes.
     Equal(u32, Vec<u8>),
     NotEqual(u32, Vec<u8>),
+    /// Matches if the register is in an inclusive range.
+    Between(u32, Vec<u8>, Vec<u8>),
     /// Computes `(register & mask) ^ flip` in place.
     Bits {
         register: u32,
@@ -120,6 +129,10 @@ pub enum Expr {
         address: u32,
     },
     Masquerade,
+    /// Like [`Expr::Masquerade`], with the address in this register.
+    MasqueradeAs {
+        address: u32,
+    },
     RejectTcp,
     /// ICMP port unreachable.
     Reject,
@@ -173,6 +186,10 @@ impl Expr {
             Expr::Load(load, register) => write_load(*load, *register, family, &mut emit),
             Expr::Equal(register, bytes) => emit("cmp", &|data| compare(data, *register, 0, bytes)),
             Expr::NotEqual(register, bytes) => emit("cmp", &|data| compare(data, *register, 1, bytes)),
+            Expr::Between(register, first, last) => emit("range", &|data| {
+                compare(data, *register, 0, first);
+                data.nest(4, |value| write_data(value, &Data::Value(last.clone())));
+            }),
             Expr::Bits { register, mask, flip } => emit("bitwise", &|data| {
                 data.number_be(1, *register).number_be(2, *register).number_be(3, mask.len() as u32);
                 data.nest(4, |value| write_data(value, &Data::Value(mask.to_vec())));
@@ -219,8 +236,10 @@ impl Expr {
                 data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);
             }),
             Expr::Masquerade => emit("masq", &|data| {
-                // Randomize source ports, so that two flows do not race for the same one.
-                data.number_be(1, 16);
+                data.number_be(1, RANDOM_PORTS);
+            }),
+            Expr::MasqueradeAs { address } => emit("nat", &|data| {
+                data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address).number_be(7, RANDOM_PORTS);
             }),
             Expr::RejectTcp => reject(&mut emit, 1, 0),
             Expr::Reject => reject(&mut emit, 0, family.port_unreachable()),
@@ -234,7 +253,13 @@ impl Expr {
 
 /// NFT_LOOKUP_F_INV: inverts the lookup.
 const LOOKUP_INVERTED: u32 = 1;
+/// Randomizes source ports, so that two flows do not race for the same one.
+const RANDOM_PORTS: u32 = 16;
+const CT_PORT: u32 = 12;
+const CT_DESTINATION_IPV4: u32 = 20;
+const CT_DESTINATION_IPV6: u32 = 22;
 const META_MARK: u32 = 3;
+const META_INPUT_INDEX: u32 = 4;
 const META_INPUT_NAME: u32 = 6;
 const META_OUTPUT_NAME: u32 = 7;
 const META_L4PROTO: u32 = 16;
@@ -309,10 +334,20 @@ fn write_load(load: Load, register: u32, family: Family, emit: &mut Writer<'_>) 
         Load::DestinationPort => payload(TRANSPORT, 2, 2),
         Load::SourcePort => payload(TRANSPORT, 0, 2),
         Load::TcpFlags => payload(TRANSPORT, 13, 1),
-        Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => emit("meta", &|data| {
+        Load::VxlanNetwork => payload(TRANSPORT, 12, 3),
+        Load::OriginalDestination | Load::OriginalPort => emit("ct", &|data| {
+            let key = match (load, family) {
+                (Load::OriginalPort, _) => CT_PORT,
+                (_, Family::Ipv6) => CT_DESTINATION_IPV6,
+                _ => CT_DESTINATION_IPV4,
+            };
+            data.number_be(1, register).number_be(2, key).attr(3, &[0]);
+        }),
+        Load::Protocol | Load::Mark | Load::InputIndex | Load::InputName | Load::OutputName => emit("meta", &|data| {
             let key = match load {
                 Load::Protocol => META_L4PROTO,
                 Load::Mark => META_MARK,
+                Load::InputIndex => META_INPUT_INDEX,
                 Load::InputName => META_INPUT_NAME,
                 _ => META_OUTPUT_NAME,
             };

@@ -2,10 +2,13 @@
 
 use crate::Result;
 use crate::nft::batch::{Batch, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, Nft, SET_USERDATA, SUBSYSTEM};
+use crate::nft::data::Verdict;
 use crate::nft::family::Family;
+use crate::nft::listed::{ListedElement, ListedExpr, ListedSet, number};
 use crate::wire::{self, Message};
 use std::fmt;
 
+const TABLE_DORMANT: u32 = 1;
 const TABLE_OWNER: u32 = 2;
 const SET_TIMEOUT: u32 = 16;
 
@@ -63,6 +66,11 @@ pub struct Rule {
 }
 
 impl Rule {
+    pub fn expressions(&self) -> Vec<ListedExpr> {
+        let list = wire::find(&self.attributes, 4).unwrap_or_default();
+        wire::attributes(list).map(|(_, expression)| ListedExpr::parse(expression)).collect()
+    }
+
     /// Whether the rule carries this comment, as nft or as iptables stores it.
     pub fn has_comment(&self, comment: &str) -> bool {
         self.attributes.windows(comment.len()).any(|bytes| bytes == comment.as_bytes())
@@ -98,8 +106,38 @@ impl Nft {
 
     /// Whether only the process that created the table may change it.
     pub fn is_owned(&mut self, table: &Table) -> Result<bool> {
-        let has_owner_flag = |payload: &Vec<u8>| number(&payload[4..], 2).is_some_and(|flags| flags & TABLE_OWNER != 0);
-        Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(has_owner_flag))
+        self.has_flag(table, TABLE_OWNER)
+    }
+
+    /// Whether the table is switched off.
+    pub fn is_dormant(&mut self, table: &Table) -> Result<bool> {
+        self.has_flag(table, TABLE_DORMANT)
+    }
+
+    fn has_flag(&mut self, table: &Table, flag: u32) -> Result<bool> {
+        let is_set = |payload: &Vec<u8>| number(&payload[4..], 2).is_some_and(|flags| flags & flag != 0);
+        Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(is_set))
+    }
+
+    /// A set or map, with its elements.
+    pub fn set(&mut self, table: &Table, name: &str) -> Result<ListedSet> {
+        let mut set = ListedSet::default();
+        for payload in self.list(NEWSET, Some(table), None)? {
+            let attributes = &payload[4..];
+            if wire::find(attributes, 2).map(wire::text).as_deref() == Some(name) {
+                let flags = number(attributes, 3).unwrap_or(0) as libc::c_int;
+                set.key_length = number(attributes, 5).unwrap_or(0) as usize;
+                set.has_intervals = flags & libc::NFT_SET_INTERVAL != 0;
+                set.is_dynamic = flags & libc::NFT_SET_EVAL != 0;
+            }
+        }
+
+        for payload in self.list(NEWSETELEM, Some(table), Some(name))? {
+            let list = wire::find(&payload[4..], 3).unwrap_or_default();
+            set.elements.extend(wire::attributes(list).filter_map(|(_, element)| ListedElement::parse(element)));
+        }
+        set.elements.sort_by(|left, right| (&left.key, !left.is_end).cmp(&(&right.key, !right.is_end)));
+        Ok(set)
     }
 
     /// A batch that restores the table's current contents, except for elements with timeouts. `None` if the table does
@@ -169,10 +207,6 @@ impl Nft {
     }
 }
 
-fn number(attributes: &[u8], kind: u16) -> Option<u32> {
-    Some(u32::from_be_bytes(wire::find(attributes, kind)?.try_into().ok()?))
-}
-
 fn copy(message: &mut Message, payload: &[u8], kinds: &[u16]) {
     for (kind, value) in wire::attributes(&payload[4..]).filter(|(kind, _)| kinds.contains(kind)) {
         message.attr(kind, value);
@@ -180,20 +214,13 @@ fn copy(message: &mut Message, payload: &[u8], kinds: &[u16]) {
 }
 
 fn unconditional(expressions: &[u8]) -> Option<Unconditional> {
-    let text = |attributes, kind| wire::find(attributes, kind).map(wire::text).unwrap_or_default();
     for (_, expression) in wire::attributes(expressions) {
-        let data = wire::find(expression, 2).unwrap_or_default();
-        match text(expression, 1).as_str() {
-            "counter" | "log" => {}
-            "match" if text(data, 1) == "comment" => {}
-            "reject" => return Some(Unconditional::Deny),
-            "target" if text(data, 1) == "REJECT" => return Some(Unconditional::Deny),
-            "immediate" => {
-                let verdict = wire::find(wire::find(data, 2)?, 2)?;
-                return match wire::find(verdict, 2) {
-                    Some(chain) => Some(Unconditional::Jump(wire::text(chain))),
-                    None => (number(verdict, 1)? == libc::NF_DROP as u32).then_some(Unconditional::Deny),
-                };
+        match ListedExpr::parse(expression) {
+            ListedExpr::Statement => {}
+            ListedExpr::Match { name, .. } if name == "comment" => {}
+            ListedExpr::Reject | ListedExpr::Verdict(Verdict::Drop) => return Some(Unconditional::Deny),
+            ListedExpr::Verdict(Verdict::Jump(chain) | Verdict::Goto(chain)) => {
+                return Some(Unconditional::Jump(chain));
             }
             _ => return None,
         }

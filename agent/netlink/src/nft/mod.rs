@@ -8,6 +8,7 @@ mod data;
 mod expr;
 mod family;
 mod inspect;
+mod listed;
 pub mod typeof_data;
 
 pub use batch::{Batch, Chain, Hook, Kind, Map, Nft};
@@ -16,3 +17,4 @@ pub use data::{Data, Verdict};
 pub use expr::{Expr, Load, REG, REG_1, REG_AFTER_NAME};
 pub use family::Family;
 pub use inspect::{FilterChain, Rule, Table, Unconditional};
+pub use listed::{ListedElement, ListedExpr, ListedSet};

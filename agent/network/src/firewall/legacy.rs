@@ -3,7 +3,7 @@
 //! That table has no netlink interface. Changes are detected from its size and applied with the host's
 //! `iptables-legacy`. A policy change does not alter the size, so the rule is added regardless of the policy.
 
-use super::placement::{self, COMMENT, Hook, MARK, Role};
+use super::placement::{self, COMMENT, EXEMPT_COMMENT, EXEMPT_MARK, Hook, MARK, Role};
 use super::tool;
 use crate::observed::Repairs;
 use anyhow::{Result, ensure};
@@ -46,10 +46,38 @@ pub fn reconcile(family: Family, hook: Hook, repairs: &mut Repairs) {
     }
 }
 
+/// All rules of the table, as `iptables -S` prints them.
+pub fn list(family: Family) -> Result<String> {
+    tool::run(&program(base(family))?, &["-w", "2", "-S"])
+}
+
+/// Adds or removes the first rule of the forward chain, which accepts traffic inside the cluster.
+pub fn exempt(family: Family, is_needed: bool, repairs: &mut Repairs) {
+    if let Some(outcome) = program(base(family)).and_then(|program| set_exemption(&program, is_needed)).transpose() {
+        repairs.note(format!("the start of chain FORWARD of {}-legacy", base(family)), outcome);
+    }
+}
+
+/// None if nothing had to change.
+fn set_exemption(program: &str, is_needed: bool) -> Result<Option<()>> {
+    let chain = Hook::Forward.chain();
+    let listing = tool::run(program, &["-w", "2", "-S", chain])?;
+    let rules = listing.lines().filter(|line| line.starts_with("-A "));
+    if placement::is_exemption_in_place(rules.map(|line| line.contains(EXEMPT_COMMENT)), is_needed) {
+        return Ok(None);
+    }
+
+    for action in listing.matches(EXEMPT_COMMENT).map(|_| "-D").chain(is_needed.then_some("-I")) {
+        change(program, &[action, chain], EXEMPT_MARK, EXEMPT_COMMENT)?;
+    }
+    Ok(Some(()))
+}
+
 /// Deletes the accept rules. A host without the program never got any.
 pub fn remove() -> Result<()> {
     let loaded = [Family::Ipv4, Family::Ipv6].into_iter().filter(|family| is_loaded(*family));
     for program in loaded.flat_map(|family| program(base(family))) {
+        set_exemption(&program, false)?;
         for chain in [Hook::Input.chain(), Hook::Forward.chain()] {
             delete(&program, chain, &roles(&program, chain)?)?;
         }
@@ -89,7 +117,7 @@ fn ensure_rule(base: &str, chain: &str) -> Result<Option<()>> {
     let Some(plan) = placement::plan(&roles) else { return Ok(None) };
     delete(&program, chain, &roles)?;
     let others = roles[..plan.before.unwrap_or(roles.len())].iter().filter(|role| **role != Role::Ours).count();
-    change(&program, &["-I", chain, &(others + 1).to_string()]).map(Some)
+    change(&program, &["-I", chain, &(others + 1).to_string()], MARK, COMMENT).map(Some)
 }
 
 fn roles(program: &str, chain: &str) -> Result<Vec<Role>> {
@@ -98,13 +126,13 @@ fn roles(program: &str, chain: &str) -> Result<Vec<Role>> {
 }
 
 fn delete(program: &str, chain: &str, roles: &[Role]) -> Result<()> {
-    roles.iter().filter(|role| **role == Role::Ours).try_for_each(|_| change(program, &["-D", chain]))
+    roles.iter().filter(|role| **role == Role::Ours).try_for_each(|_| change(program, &["-D", chain], MARK, COMMENT))
 }
 
-/// Inserts or deletes the accept rule.
-fn change(program: &str, action: &[&str]) -> Result<()> {
-    let mark = format!("{MARK:#x}/{MARK:#x}");
-    let rule = ["-m", "mark", "--mark", &mark, "-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
+/// Inserts or deletes an accept rule.
+fn change(program: &str, action: &[&str], mark: u32, comment: &str) -> Result<()> {
+    let mark = format!("{mark:#x}/{mark:#x}");
+    let rule = ["-m", "mark", "--mark", &mark, "-m", "comment", "--comment", comment, "-j", "ACCEPT"];
     tool::run(program, &[&["-w", "2"], action, &rule].concat()).map(drop)
 }
 

@@ -1,5 +1,5 @@
 //! The nftables table that sets a packet mark on cluster traffic, which Skiff's rules in the host firewall then accept.
-//! It changes no verdict itself.
+//! These chains change no verdict; those of `denials`, in the same table, do.
 //!
 //! ```text
 //! input:    from a member: ICMP, or to one of Skiff's ports
@@ -12,19 +12,19 @@
 //!           across NAT: from one WireGuard peer to another
 //! ```
 
+use super::denials::Enforcement;
 use super::placement::{Hook, MARK};
 use crate::config::Protocol;
 use crate::{encrypted, layout, pods};
 use anyhow::Result;
 use skiff_netlink::nft::{self, Batch, Chain, Data, Expr, Family, Kind, Load, Nft, REG_1};
 use skiff_netlink::{Cidr, octets};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 const MEMBERS: &str = "members";
 /// Before the filter chains of iptables (0) and firewalld (10), and after mangle (-150), which may overwrite the mark.
 const PRIORITY: i32 = -90;
-const ESTABLISHED_OR_RELATED: u32 = 1 << 1 | 1 << 2;
 const FAMILIES: [Family; 2] = [Family::Ipv4, Family::Ipv6];
 
 /// The traffic that the host's firewall must accept.
@@ -67,11 +67,22 @@ impl Traffic {
     }
 }
 
-/// Replaces the table of each family that has traffic, and removes the others.
-pub fn write(nft: &mut Nft, table: &str, traffic: &Traffic) -> Result<()> {
+/// The default means that there is no table.
+#[derive(Debug, Default, PartialEq)]
+pub struct Contents {
+    pub traffic: Traffic,
+    pub denials: BTreeMap<Family, Enforcement>,
+}
+
+/// Replaces the table of each family that has contents, and removes the others.
+pub fn write(nft: &mut Nft, table: &str, Contents { traffic, denials }: &Contents) -> Result<()> {
     for family in FAMILIES {
-        if traffic.families().contains(&family) {
-            nft.commit(&format!("the nftables table {table}"), batch(family, table, traffic))?;
+        if traffic.families().contains(&family) || denials.contains_key(&family) {
+            let mut batch = batch(family, table, traffic);
+            if let Some(denials) = denials.get(&family) {
+                denials.write(&mut batch);
+            }
+            nft.commit(&format!("the nftables table {table}"), batch)?;
         } else if nft.has_table(family, table)? {
             let mut batch = Batch::new(family, table);
             batch.delete_table();
@@ -82,7 +93,7 @@ pub fn write(nft: &mut Nft, table: &str, traffic: &Traffic) -> Result<()> {
 }
 
 pub fn remove(nft: &mut Nft, table: &str) -> Result<()> {
-    write(nft, table, &Traffic::default())
+    write(nft, table, &Contents::default())
 }
 
 fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
@@ -135,7 +146,7 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
     for PodTraffic { own, cluster, by_device } in traffic.pods.iter().filter(|pods| family.has(pods.own.base())) {
         let device = if *by_device { Expr::name_starts_with(Load::InputName, pods::DEVICES) } else { Vec::new() };
         let [from_own, to_own] = [Load::Source, Load::Destination].map(|field| Expr::within(field, *own, true));
-        let established = Expr::any_bit(Load::ConnectionState, ESTABLISHED_OR_RELATED);
+        let established = Expr::any_bit(Load::ConnectionState, layout::ESTABLISHED_OR_RELATED);
         mark(Hook::Input, &[&device, &from_own]);
         mark(Hook::Forward, &[&device, &from_own]);
         mark(Hook::Forward, &[&to_own, &from_member]);

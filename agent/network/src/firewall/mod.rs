@@ -10,7 +10,10 @@
 //!   iptables-nft, and `legacy` with `iptables-legacy`.
 //!
 //! If firewalld locks its table, trusted sources are added through its client instead (`firewalld`).
+//!
+//! `denials` applies the firewall's explicit denials to published ports.
 
+mod denials;
 mod firewalld;
 mod legacy;
 mod marks;
@@ -18,13 +21,16 @@ mod nftables;
 mod placement;
 mod tool;
 
+pub use denials::Bypass;
+
 use crate::config::{Overlay, Protocol};
-use crate::network::{Network, if_alive};
+use crate::network::{Inner, Network, if_alive};
 use crate::observed::{Repairs, summary};
 use crate::worker::{self, Worker};
 use crate::{encrypted, peers};
 use anyhow::Result;
-use marks::{PodTraffic, Traffic};
+use denials::Scope;
+use marks::{Contents, PodTraffic, Traffic};
 use skiff_netlink::Cidr;
 use skiff_netlink::monitor::Monitor;
 use skiff_netlink::nft::Nft;
@@ -42,15 +48,23 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 
 impl Network {
     /// Allows pod traffic, and traffic from other nodes and `servers` to the overlay, the API and the node's
-    /// `tcp_ports` (0 for none).
+    /// `tcp_ports` (0 for none), if `may_accept`. In any case, it applies the firewall's denials to published ports,
+    /// and passes those that it cannot apply to `on_bypasses`.
     pub fn start_firewall(
         &self,
+        may_accept: bool,
         tcp_ports: impl Fn() -> Vec<u16> + Send + 'static,
         servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
+        on_bypasses: impl Fn(BTreeSet<Bypass>) + Send + 'static,
     ) -> Result<Worker> {
         self.spawn("net-firewall", move |inner, rounds| {
             let report = |round| worker::publish(rounds, round);
-            run(NODE_TABLE, report, || {
+            run(NODE_TABLE, report, &on_bypasses, || {
+                let scope = Some(if_alive(&inner, |inner| scope(inner))?);
+                if !may_accept {
+                    return Some(Desired { traffic: Traffic::default(), scope });
+                }
+
                 let (config, peers, is_spread) = if_alive(&inner, |inner| {
                     (inner.config.clone(), inner.routing.peers.clone(), inner.routing.is_spread)
                 })?;
@@ -69,16 +83,40 @@ impl Network {
                     cluster: config.cluster(*ranges),
                     by_device: !config.plugins,
                 };
-                Some(Traffic {
+                let traffic = Traffic {
                     pods: config.ranges.iter().map(pods).collect(),
                     members: nodes.chain(servers.iter().map(SocketAddr::ip)).filter(|ip| !ip.is_loopback()).collect(),
                     ports: tcp.map(|port| (Protocol::Tcp, port)).chain(udp.map(|port| (Protocol::Udp, port))).collect(),
                     crosses_nat: is_spread,
                     is_temporary: false,
-                })
+                };
+                Some(Desired { traffic, scope })
             })
         })
     }
+}
+
+fn scope(Inner { config, routing, desired, .. }: &Inner) -> Scope {
+    let pods: Vec<_> = config.ranges.iter().flat_map(|ranges| config.cluster(*ranges)).collect();
+    let host_ports = desired.pods.values().flat_map(|pod| &pod.host_ports);
+    let host_ports = host_ports.filter(|port| !port.host_ip.is_some_and(|ip| ip.is_loopback()));
+
+    Scope {
+        insiders: [pods.clone(), routing.peer_addresses()].concat(),
+        pods,
+        published: host_ports
+            .map(|port| (port.protocol, port.host_port))
+            .chain(desired.services.published_ports())
+            .collect(),
+        has_plugins: config.plugins,
+    }
+}
+
+#[derive(PartialEq)]
+struct Desired {
+    traffic: Traffic,
+    /// Only a node has published ports.
+    scope: Option<Scope>,
 }
 
 /// Opens a server's TCP `ports` to the addresses that `members` returns, until it returns `None`. A server cannot rely
@@ -105,16 +143,16 @@ pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
     Ok(())
 }
 
-/// Removes the marking tables from the calling thread's namespace. The accept rules then match nothing.
-pub fn withdraw() -> Result<()> {
+/// Removes a server's marking table from the calling thread's namespace.
+pub fn withdraw_for_server() -> Result<()> {
     let Some(mut nft) = Nft::open_if_supported()? else { return Ok(()) };
-    [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))
+    marks::remove(&mut nft, SERVER_TABLE)
 }
 
 /// Removes all that nodes and servers added to the host's firewall. The accept rules stay while a local cluster runs.
 pub(crate) fn remove() -> Result<()> {
     let Some(mut nft) = Nft::open_if_supported()? else { return Ok(()) };
-    withdraw()?;
+    [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))?;
     if !nft.filter_chains()?.iter().any(|chain| chain.table.name.starts_with(NODE_TABLE)) {
         nftables::remove(&mut nft)?;
         legacy::remove()?;
@@ -134,7 +172,7 @@ fn run_logged(table: &str, desired_traffic: impl Fn() -> Option<Traffic>) {
         last_result = result;
     };
 
-    if let Err(error) = run(table, report, desired_traffic) {
+    if let Err(error) = run(table, report, &drop, || Some(Desired { traffic: desired_traffic()?, scope: None })) {
         tracing::warn!("{error:#}");
     }
 }
@@ -142,7 +180,8 @@ fn run_logged(table: &str, desired_traffic: impl Fn() -> Option<Traffic>) {
 fn run(
     table: &str,
     mut report: impl FnMut(Result<(), String>),
-    desired_traffic: impl Fn() -> Option<Traffic>,
+    on_bypasses: &dyn Fn(BTreeSet<Bypass>),
+    desired: impl Fn() -> Option<Desired>,
 ) -> Result<()> {
     let (nft, mut monitor) = match Nft::open_if_supported().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
@@ -152,13 +191,14 @@ fn run(
         Err(error) => anyhow::bail!("cannot watch the host's firewall: {error}"),
     };
 
-    let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default() };
+    let mut firewall = Firewall { table, nft, on_bypasses, marked: None, trusted: Default::default() };
     let mut next_reconcile = Instant::now();
     let mut backoff = POLL_INTERVAL;
     let mut last_inputs = None;
     loop {
         let changes = monitor.wait(POLL_INTERVAL.min(next_reconcile.saturating_duration_since(Instant::now())));
-        let Some(traffic) = desired_traffic() else { return Ok(()) };
+        let Some(desired) = desired() else { return Ok(()) };
+        let started_at = Instant::now();
 
         let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
         if is_damaged {
@@ -168,15 +208,17 @@ fn run(
             firewall.trusted.invalidate();
         }
 
-        let inputs = (traffic, legacy::fingerprints());
-        let has_changed = is_damaged || !changes.restructured.is_empty() || last_inputs.as_ref() != Some(&inputs);
+        // A denial may depend on the elements of a set.
+        let changed_tables = if desired.scope.is_some() { &changes.tables } else { &changes.restructured };
+        let inputs = (desired, legacy::fingerprints());
+        let has_changed = is_damaged || !changed_tables.is_empty() || last_inputs.as_ref() != Some(&inputs);
         if has_changed || Instant::now() >= next_reconcile {
             let repairs = firewall.reconcile(&inputs.0);
             report(match summary(&repairs.failed).as_str() {
                 "" => Ok(()),
-                failure => {
-                    Err(format!("the host's firewall may drop cluster traffic, because Skiff cannot update {failure}"))
-                }
+                failure => Err(format!(
+                    "the host's firewall may drop cluster traffic or leave ports open, because Skiff cannot update {failure}"
+                )),
             });
 
             backoff = if repairs.failed.is_empty() { POLL_INTERVAL } else { RECONCILE_INTERVAL.min(2 * backoff) };
@@ -187,7 +229,7 @@ fn run(
         }
 
         if changes.overrun || !changes.tables.is_empty() || has_changed {
-            std::thread::sleep(DEBOUNCE);
+            std::thread::sleep(DEBOUNCE.max(2 * started_at.elapsed()));
         }
     }
 }
@@ -195,15 +237,16 @@ fn run(
 struct Firewall<'a> {
     table: &'a str,
     nft: Nft,
-    /// The content of the marking table, if it is known. The default means that there is no table.
-    marked: Option<Traffic>,
+    /// The content of the marking table, if it is known.
+    marked: Option<Contents>,
+    on_bypasses: &'a dyn Fn(BTreeSet<Bypass>),
     trusted: firewalld::TrustedZone,
 }
 
 impl Firewall<'_> {
-    fn reconcile(&mut self, traffic: &Traffic) -> Repairs {
+    fn reconcile(&mut self, desired: &Desired) -> Repairs {
         let mut repairs = Repairs::default();
-        if let Err(error) = self.apply(traffic, &mut repairs) {
+        if let Err(error) = self.apply(desired, &mut repairs) {
             repairs.failed.push(error.to_string());
         }
         if !repairs.restored.is_empty() {
@@ -213,7 +256,7 @@ impl Firewall<'_> {
         repairs
     }
 
-    fn apply(&mut self, traffic: &Traffic, repairs: &mut Repairs) -> Result<()> {
+    fn apply(&mut self, Desired { traffic, scope }: &Desired, repairs: &mut Repairs) -> Result<()> {
         let mut detected = nftables::DetectedFirewalls::default();
         for hook in traffic.hooks() {
             nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut detected, repairs)?;
@@ -224,7 +267,21 @@ impl Firewall<'_> {
         }
 
         // A host without a firewall pays nothing per packet.
-        let marked = if detected.needs_marks { traffic.clone() } else { Traffic::default() };
+        let mut marked = Contents::default();
+        if detected.needs_marks {
+            marked.traffic = traffic.clone();
+        }
+
+        if let Some(scope) = scope {
+            let chains = denials::read(&mut self.nft, scope, repairs)?;
+            let may_accept = !traffic.pods.is_empty();
+            if may_accept {
+                denials::exempt(&mut self.nft, &chains, scope, repairs)?;
+            }
+            marked.denials = denials::enforcement(&chains, scope, may_accept);
+            (self.on_bypasses)(denials::bypasses(&chains, scope));
+        }
+
         if self.marked.as_ref() != Some(&marked) {
             marks::write(&mut self.nft, self.table, &marked)?;
             self.marked = Some(marked);

@@ -2,10 +2,10 @@
 //! iptables-nft.
 
 use super::firewalld;
-use super::placement::{self, COMMENT, Hook, MARK, Role};
+use super::placement::{self, COMMENT, COMMENTS, EXEMPT_COMMENT, EXEMPT_MARK, Hook, MARK, Role};
 use crate::observed::Repairs;
 use anyhow::Result;
-use skiff_netlink::nft::{Batch, Expr, Family, FilterChain, Load, Nft, REG_1, Rule, Unconditional, Verdict};
+use skiff_netlink::nft::{Batch, Expr, Family, FilterChain, Load, Nft, REG_1, Rule, Table, Unconditional, Verdict};
 use std::collections::BTreeSet;
 
 /// The kinds of firewall that were seen.
@@ -25,8 +25,7 @@ pub fn reconcile(
     for chain in nft.filter_chains()? {
         let FilterChain { table, name, .. } = &chain;
         let applies = chain.hook == hook as u32 && (table.family == Family::Inet || families.contains(&table.family));
-        // firewalld drops all new traffic with a temporary table while it reloads, and in panic mode.
-        if !applies || table.name.starts_with("skiff") || table.name.starts_with("firewalld_") {
+        if !applies || !is_firewall(table) {
             continue;
         }
 
@@ -42,7 +41,7 @@ pub fn reconcile(
 
         detected.needs_marks = true;
         let Some(plan) = placement::plan(&roles) else { continue };
-        match insert_accept_rule(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {
+        match insert_accept_rule(nft, &chain, &rules, (MARK, COMMENT), plan.before.map(|index| rules[index].handle)) {
             // The chain changed meanwhile, which causes another pass.
             Err(error) if error.is_not_found() => {}
             outcome => repairs.note(format!("chain {name} of nftables table {table}"), outcome),
@@ -51,12 +50,50 @@ pub fn reconcile(
     Ok(())
 }
 
-/// Deletes the accept rule from every chain.
+pub fn is_firewall(table: &Table) -> bool {
+    // firewalld drops all new traffic with a temporary table while it reloads, and in panic mode.
+    !table.name.starts_with("skiff") && !table.name.starts_with("firewalld_")
+}
+
+pub fn is_iptables(chain: &FilterChain) -> bool {
+    chain.table.family != Family::Inet && [Hook::Input.chain(), Hook::Forward.chain()].contains(&chain.name.as_str())
+}
+
+/// Adds or removes the first rule of a forward chain, which accepts traffic inside the cluster.
+pub fn exempt(nft: &mut Nft, chain: &FilterChain, is_needed: bool, repairs: &mut Repairs) -> Result<()> {
+    let FilterChain { table, name, .. } = chain;
+    let rules = nft.rules(table, name)?;
+    if placement::is_exemption_in_place(rules.iter().map(|rule| rule.has_comment(EXEMPT_COMMENT)), is_needed) {
+        return Ok(());
+    }
+
+    let outcome = if is_needed {
+        let first = rules.iter().find(|rule| !rule.has_comment(EXEMPT_COMMENT)).map(|rule| rule.handle);
+        insert_accept_rule(nft, chain, &rules, (EXEMPT_MARK, EXEMPT_COMMENT), first)
+    } else {
+        nft.commit("delete an accept rule", deletion(chain, &rules, EXEMPT_COMMENT))
+    };
+    if !outcome.as_ref().is_err_and(skiff_netlink::Error::is_not_found) {
+        repairs.note(format!("the start of chain {name} of nftables table {table}"), outcome);
+    }
+    Ok(())
+}
+
+/// A batch that deletes the rules with this comment.
+fn deletion(chain: &FilterChain, rules: &[Rule], comment: &str) -> Batch {
+    let mut batch = Batch::new(chain.table.family, &chain.table.name);
+    for rule in rules.iter().filter(|rule| rule.has_comment(comment)) {
+        batch.delete_rule(&chain.name, rule.handle);
+    }
+    batch
+}
+
+/// Deletes the accept rules from every chain.
 pub fn remove(nft: &mut Nft) -> Result<()> {
-    for FilterChain { table, name, .. } in nft.filter_chains()? {
-        for rule in nft.rules(&table, &name)?.iter().filter(|rule| role(rule) == Role::Ours) {
-            let mut batch = Batch::new(table.family, &table.name);
-            batch.delete_rule(&name, rule.handle);
+    for chain in nft.filter_chains()? {
+        let rules = nft.rules(&chain.table, &chain.name)?;
+        for batch in COMMENTS.iter().map(|comment| deletion(&chain, &rules, comment)).filter(|batch| !batch.is_empty())
+        {
             nft.commit("delete an accept rule", batch)?;
         }
     }
@@ -76,22 +113,18 @@ fn insert_accept_rule(
     nft: &mut Nft,
     chain: &FilterChain,
     rules: &[Rule],
+    (mark, comment): (u32, &str),
     before: Option<u64>,
 ) -> skiff_netlink::Result<()> {
-    let FilterChain { table, name, .. } = chain;
     let mut commit = |condition: Vec<Expr>| {
-        let mut batch = Batch::new(table.family, &table.name);
-        for rule in rules.iter().filter(|rule| role(rule) == Role::Ours) {
-            batch.delete_rule(name, rule.handle);
-        }
-        batch.insert_rule(name, before, &[condition, vec![Expr::Verdict(Verdict::Accept)]].concat(), COMMENT);
+        let mut batch = deletion(chain, rules, comment);
+        batch.insert_rule(&chain.name, before, &[condition, vec![Expr::Verdict(Verdict::Accept)]].concat(), comment);
         nft.commit("add an accept rule", batch)
     };
 
-    let bits = MARK.to_ne_bytes();
+    let bits = mark.to_ne_bytes();
     let native = vec![Expr::Load(Load::Mark, REG_1), Expr::only(REG_1, &bits), Expr::Equal(REG_1, bits.to_vec())];
     // Older versions of iptables-nft cannot read a native mark match. A kernel without xtables modules has no such
     // version in use.
-    let is_iptables = table.family != Family::Inet && [Hook::Input.chain(), Hook::Forward.chain()].contains(&&**name);
-    if is_iptables && commit(vec![Expr::XtMark(MARK)]).is_ok() { Ok(()) } else { commit(native) }
+    if is_iptables(chain) && commit(vec![Expr::XtMark(mark)]).is_ok() { Ok(()) } else { commit(native) }
 }

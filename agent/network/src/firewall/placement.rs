@@ -7,6 +7,10 @@
 pub const MARK: u32 = 0x1000;
 /// Identifies the rule.
 pub const COMMENT: &str = "skiff-cluster-traffic";
+/// The bits and the comment of the rule that exempts traffic inside the cluster from a forward chain's denials.
+pub const EXEMPT_MARK: u32 = MARK | 0x800;
+pub const EXEMPT_COMMENT: &str = "skiff-pod-traffic";
+pub const COMMENTS: [&str; 2] = [COMMENT, EXEMPT_COMMENT];
 
 /// A hook at which a firewall can drop cluster traffic, with its netfilter number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +56,15 @@ pub fn plan(rules: &[Role]) -> Option<Plan> {
     let is_in_place = rules[..before.unwrap_or(rules.len())].last() == Some(&Role::Ours);
     let has_duplicates = rules.iter().filter(|role| **role == Role::Ours).count() > 1;
     (!is_in_place || has_duplicates).then_some(Plan { before })
+}
+
+/// Whether a chain has the exempting rule once and first if it is needed, and otherwise not at all.
+pub fn is_exemption_in_place(is_exemption: impl Iterator<Item = bool>, is_needed: bool) -> bool {
+    is_exemption
+        .enumerate()
+        .filter(|(_, is_exemption)| *is_exemption)
+        .map(|(index, _)| index)
+        .eq(is_needed.then_some(0))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! minimized: one rule for all address blocks with the same ports, and one per pod group and protocol.
 
 use crate::config::Protocol;
-use crate::policies::intervals::{Interval, merged, number, of_family, without};
+use crate::intervals::{Interval, merged, number, of_family, without};
 use sha2::{Digest as _, Sha256};
 use skiff_netlink::Cidr;
 use std::collections::{BTreeMap, BTreeSet};

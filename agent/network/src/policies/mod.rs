@@ -11,7 +11,6 @@
 
 pub mod allowed;
 mod enforcer;
-mod intervals;
 pub mod program;
 pub mod state;
 mod table;

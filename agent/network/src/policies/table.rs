@@ -11,9 +11,9 @@
 //! A sending pod is identified by its device, not its source address. Service NAT runs before forwarding, so rules see
 //! the backend pod.
 
-use crate::layout::{DEVICE, PORT, set, verdicts};
+use crate::intervals::{Interval, of_family};
+use crate::layout::{DEVICE, ESTABLISHED_OR_RELATED, PORT, set, verdicts};
 use crate::policies::allowed::{AllowRule, Peers, Ports};
-use crate::policies::intervals::{Interval, of_family};
 use crate::policies::state::Member;
 use skiff_netlink::nft::{
     Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict,
@@ -29,8 +29,6 @@ pub const TO_PODS: &str = "to-pods";
 pub const SELVES: &str = "selves";
 
 const FORWARD: &str = "forward";
-/// ESTABLISHED and RELATED (enum ip_conntrack_info, as bits).
-const ESTABLISHED_OR_RELATED: u32 = 1 << 1 | 1 << 2;
 
 /// The traffic direction of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -31,6 +31,9 @@ pub struct NetworkArgs {
     /// Do not add accept rules for cluster traffic to the host firewall (Docker, ufw, firewalld, nftables)
     #[arg(long)]
     pub no_firewall_rules: bool,
+    /// CIDRs of machines other than nodes that may reach pods and cluster IPs through this node
+    #[arg(long, value_delimiter = ',', value_name = "CIDR")]
+    pub pod_network_from: Vec<skiff_network::Cidr>,
     /// MTU of new pods, in bytes [default: the node interface's MTU minus overlay headers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1280..=65_535))]
     pub mtu: Option<u32>,

@@ -15,7 +15,8 @@ use listeners::ListenerChecks;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::disk::{DiskHealth, DiskMonitor};
-use skiff_health::observed::{ClosedPort, ENTRIES_MAX, FailingTask, INTERVAL, NodeHealth, VolumeSpace};
+use skiff_health::observed::{BypassedDenial, ClosedPort, ENTRIES_MAX, FailingTask, INTERVAL, NodeHealth, VolumeSpace};
+use skiff_network::firewall::Bypass;
 use skiff_pods::PodDirectory;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -49,6 +50,10 @@ pub async fn run(agent: &'static Agent, pods: PodDirectory) -> TaskResult {
     Err(error)
 }
 
+fn describe(Bypass { port, protocol, firewall, chain, condition }: Bypass) -> BypassedDenial {
+    BypassedDenial { port: format!("{port}/{}", protocol.as_str()), firewall, chain, condition }
+}
+
 async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
     let paths = [agent.options.data_dir.clone(), agent.link.dir().join("volumes")];
     let mut monitors = paths.map(DiskMonitor::new);
@@ -75,6 +80,14 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             placement: Some(placement::of(agent)),
             failing_tasks: truncate_entries(&failing_tasks),
             faults: truncate_entries(&latest.faults.borrow()),
+            bypassed_denials: agent
+                .firewall_bypasses
+                .borrow()
+                .iter()
+                .take(ENTRIES_MAX)
+                .cloned()
+                .map(describe)
+                .collect(),
         };
         agent.link.report_health(skiff_json::to_vec(&health)?);
 
