@@ -24,6 +24,8 @@
 //!   authorization and admission, including the control plane's own, so that no second path needs its own checks.
 //! - A request is parsed once, into the value that is both authorized and served. Two parsers could disagree, and serve
 //!   something other than what was authorized.
+//! - Every stream counts against its user's share of the memory budget. The pipeline meters responses, so that a new
+//!   route cannot forget to.
 //! - Webhooks and policies cost nothing where none is configured, because every write passes admission.
 //! - A Service's cluster IP and its IPAddress object are written in one transaction. Two servers therefore never
 //!   allocate the same address, and no repair loop is needed.
@@ -64,6 +66,7 @@ pub use handlers::subresources::eviction_guard::DRAIN_GUARD;
 pub use handlers::subresources::eviction_move::REPLACEMENT_PENDING;
 pub use handlers::watch::WatchStream;
 pub use protocol::connection_limiter::PeerSource;
+pub use protocol::memory_budget::Account;
 pub use protocol::node;
 pub use protocol::node::NodeConnector;
 pub use server::extra_service::{ExtraService, Permission, PermissionCheck, Service};

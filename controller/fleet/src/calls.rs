@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Frames buffered in each direction.
-const BUFFERED_FRAMES: usize = 32;
+/// Frames buffered in each direction, on top of the HTTP/2 window. The API server's memory budget assumes few.
+const BUFFERED_FRAMES: usize = 2;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running agent replaces a broken call stream well within this time.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -48,8 +48,6 @@ use tokio_stream::wrappers::ReceiverStream;
 pub use listener::Listener;
 pub use usage::report as report_usage;
 
-/// Buffer size of the in-memory connection.
-const PIPE_BYTES: usize = 256 << 10;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// An error response.
@@ -108,11 +106,13 @@ pub fn settings(config: &PodsConfig) -> Value {
 }
 
 /// Opens an in-memory HTTP/1.1 connection to `routes`.
-pub fn connect(routes: Router) -> DuplexStream {
-    let (local_end, remote_end) = tokio::io::duplex(PIPE_BYTES);
+pub fn connect(routes: Router, buffer_bytes: usize) -> DuplexStream {
+    let (local_end, remote_end) = tokio::io::duplex(buffer_bytes);
     tokio::spawn(async move {
         let service = TowerToHyperService::new(routes);
-        if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(remote_end), service).await {
+        let serving =
+            http1::Builder::new().max_buf_size(buffer_bytes).serve_connection(TokioIo::new(remote_end), service);
+        if let Err(error) = serving.await {
             tracing::debug!(%error, "kubelet API connection failed");
         }
     });
@@ -334,7 +334,7 @@ mod tests {
 
     async fn get_path(kubelet: &Kubelet, path: &str) -> (u16, String) {
         let (mut sender, connection) =
-            client::handshake(TokioIo::new(connect(kubelet.routes()))).await.expect("a connection");
+            client::handshake(TokioIo::new(connect(kubelet.routes(), 64 << 10))).await.expect("a connection");
         tokio::spawn(connection);
         let request = Request::get(path).header("host", "n1").body(Body::empty()).expect("a request");
         let response = sender.send_request(request).await.expect("a response");

@@ -34,6 +34,8 @@ const WINDOW_WAIT_MAX: Duration = Duration::from_millis(300);
 const CHUNK_BYTES: usize = 32 << 10;
 /// The administration API carries whole volumes.
 const ADMIN_CHUNK_BYTES: usize = 128 << 10;
+/// Output that waits for a slow client. Servers limit the number of streams, and this limits the size of each.
+const QUEUED_FRAMES: usize = 2;
 
 /// Active streams, by call ID.
 type ActiveStreams = HashMap<String, CancellationToken>;
@@ -108,7 +110,7 @@ async fn serve_call(
     admin: axum::Router,
 ) -> anyhow::Result<()> {
     let pods = kubelet.pods().clone();
-    let (sender, outgoing) = mpsc::channel(32);
+    let (sender, outgoing) = mpsc::channel(QUEUED_FRAMES);
     sender.send(pb::Frame { id: call.id, ..Default::default() }).await?;
     let mut incoming = grpc::client(channel).attach(ReceiverStream::new(outgoing)).await?.into_inner();
 
@@ -121,11 +123,11 @@ async fn serve_call(
         },
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &sender, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
-            relay(connect(kubelet.routes()), CHUNK_BYTES, &sender, &mut incoming).await;
+            relay(connect(kubelet.routes(), 2 * CHUNK_BYTES), CHUNK_BYTES, &sender, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Admin(_)) => {
-            relay(connect(admin), ADMIN_CHUNK_BYTES, &sender, &mut incoming).await;
+            relay(connect(admin, 2 * ADMIN_CHUNK_BYTES), ADMIN_CHUNK_BYTES, &sender, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {

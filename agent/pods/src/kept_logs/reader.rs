@@ -18,16 +18,21 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 /// A batch ends after about this many bytes were read.
-const BATCH_BYTES: usize = 128 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Lets the server tell a quiet log from a hung node.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Readers take turns, so that many requests cannot occupy the blocking threads and the files that pods need.
 static TURNS: Semaphore = Semaphore::const_new(2);
+
+/// A reader holds a line of each open run. This much is free of charge, and suffices for a full node with short lines.
+const READER_BYTES: usize = 1 << 20;
+/// The bytes that all readers together may hold beyond that.
+static EXCESS_BYTES: Semaphore = Semaphore::const_new(64 << 20);
 
 /// The source of a node's merged logs.
 #[derive(Clone)]
@@ -43,7 +48,7 @@ impl MergedLogs {
     /// The namespace or the label selector is malformed.
     pub fn stream(&self, request: NodeQuery) -> Result<mpsc::Receiver<io::Result<Bytes>>, StreamError> {
         let reader = Reader::new(self.clone(), request)?;
-        let (sender, receiver) = mpsc::channel(2);
+        let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             if let Err(error) = send_batches(reader, &sender).await {
                 tracing::warn!("cannot read pods' logs: {error}");
@@ -56,20 +61,22 @@ impl MergedLogs {
 
 async fn send_batches(mut reader: Reader, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
     let mut sent = Instant::now();
-    while !sender.is_closed() {
+    let mut excess = None;
+    // A batch is read only once the queue has room for it.
+    while let Ok(slot) = sender.reserve().await {
         let turn = TURNS.acquire().await.map_err(io::Error::other)?;
         let progress;
         (progress, reader) = tokio::task::spawn_blocking(move || (reader.batch(), reader)).await?;
-        drop(turn);
+        drop((turn, excess.take()));
+        excess = Some(reserve_excess(&reader)?);
 
         if sent.elapsed() >= KEEPALIVE_INTERVAL {
             Record::Keepalive.write(&mut reader.out);
         }
         if !reader.out.is_empty() {
             sent = Instant::now();
-            if sender.send(Ok(std::mem::take(&mut reader.out).into())).await.is_err() {
-                break;
-            }
+            reader.out.shrink_to_fit();
+            slot.send(Ok(std::mem::take(&mut reader.out).into()));
         }
 
         match progress? {
@@ -79,6 +86,16 @@ async fn send_batches(mut reader: Reader, sender: &mpsc::Sender<io::Result<Bytes
         }
     }
     Ok(())
+}
+
+fn reserve_excess(reader: &Reader) -> io::Result<SemaphorePermit<'static>> {
+    let merging = reader.merging.values().map(|(line, run)| line.text.len() + run.buffered_bytes());
+    let bytes: usize = merging.chain(reader.idle.iter().map(OpenRun::buffered_bytes)).sum();
+    let excess = u32::try_from(bytes.saturating_sub(READER_BYTES)).unwrap_or(u32::MAX);
+
+    EXCESS_BYTES.try_acquire_many(excess).map_err(|_| {
+        io::Error::other("the open logs hold too many long lines in memory; close some, or select fewer pods")
+    })
 }
 
 #[derive(Debug, PartialEq)]

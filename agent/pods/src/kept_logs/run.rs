@@ -69,6 +69,12 @@ pub struct OpenRun {
 }
 
 impl OpenRun {
+    /// The memory of its buffers.
+    pub fn buffered_bytes(&self) -> usize {
+        let partial_bytes = self.partial.as_ref().map_or(0, |(_, line)| line.len());
+        self.current.as_ref().map_or(0, BufReader::capacity) + self.entry.len() + partial_bytes
+    }
+
     /// The next line, or `None` at the present end. A line that may continue is held back while the run `may_grow`.
     pub fn next(&mut self, may_grow: bool) -> io::Result<Option<Line>> {
         while self.read_entry()? {

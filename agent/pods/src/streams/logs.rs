@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Maximum size of a log entry. The runtime splits lines at 16 KiB, so a longer entry is corrupt.
 pub(crate) const ENTRY_BYTES_MAX: usize = 64 * 1024;
 /// Chunks queued for a slow reader.
-const QUEUE_MAX: usize = 8;
+const QUEUE_MAX: usize = 1;
 /// A follower also polls at this interval, because a container exit causes no file event.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

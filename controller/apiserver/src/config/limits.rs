@@ -25,9 +25,9 @@ pub struct ApiLimits {
     pub body: Duration,
     /// Maximum requests in flight, shared between the priority levels.
     pub requests: u32,
-    /// Total memory for large responses. Request bodies get an additional quarter of this.
+    /// Total memory for large responses and streams. Request bodies get an additional quarter of this.
     pub memory_bytes: usize,
-    /// How long a request waits for that memory before it fails with 429.
+    /// How long a request waits for that memory before it fails with 429, and a paused stream for a stalled client.
     pub memory_wait: Duration,
     /// Base timeout for a client to read a large response; [`ApiLimits::read_rate`] extends it.
     pub read: Duration,

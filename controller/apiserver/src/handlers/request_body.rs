@@ -2,7 +2,7 @@
 
 use super::state::State;
 use crate::components::call::Body as CallBody;
-use crate::protocol::memory_budget::{self, BODY_BYTES_MAX, Reservation};
+use crate::protocol::memory_budget::{self, BODY_BYTES_MAX, BodyReservation};
 use axum::body::Body;
 use bytes::BytesMut;
 use http_body_util::{BodyExt as _, Limited};
@@ -10,13 +10,13 @@ use hyper::body::Body as _;
 use skiff_api::status::Status;
 
 /// Reads a body from `user`. Memory is reserved up front if the length is known, otherwise chunk by chunk.
-pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<(CallBody, Reservation), Status> {
+pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<(CallBody, BodyReservation), Status> {
     let length =
         body.size_hint().exact().and_then(|size| usize::try_from(size).ok()).filter(|size| *size <= BODY_BYTES_MAX);
     // Reserve all at once: several partial reservations could deadlock.
     let mut reservation = match length {
-        Some(size) if size > 0 => state.budget.take_for_body(user, size * memory_budget::PARSED_SIZE_FACTOR).await?,
-        _ => Reservation::default(),
+        Some(size) if size > 0 => state.body_budget.take(user, size * memory_budget::PARSED_SIZE_FACTOR).await?,
+        _ => BodyReservation::default(),
     };
 
     let mut bytes = BytesMut::new();
@@ -33,7 +33,7 @@ pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<
             if let Some(data) = frame.data_ref() {
                 if length.is_none() {
                     let parsed_size = data.len() * memory_budget::PARSED_SIZE_FACTOR;
-                    reservation.add(state.budget.take_for_body(user, parsed_size).await?);
+                    reservation.add(state.body_budget.take(user, parsed_size).await?);
                 }
                 bytes.extend_from_slice(data);
             }

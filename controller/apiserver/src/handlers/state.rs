@@ -16,7 +16,7 @@ use crate::components::service_ranges::ServiceRanges;
 use crate::components::write_loops::WriteLoops;
 use crate::context::Context;
 use crate::outbound::dialer::Dialer;
-use crate::protocol::memory_budget::MemoryBudget;
+use crate::protocol::memory_budget::{BodyBudget, MemoryBudget};
 use crate::storage::selector::SelectorCache;
 use parking_lot::{Mutex, MutexGuard};
 use skiff_objects::usage::ClusterUsage;
@@ -31,8 +31,9 @@ pub struct State {
     pub converter: Converter,
     /// API Priority and Fairness.
     pub fairness: Fairness,
-    /// Memory budget for request bodies.
+    /// Memory budget for responses and streams.
     pub budget: MemoryBudget,
+    pub body_budget: BodyBudget,
     /// The established CRDs.
     pub definitions: CrdCache,
     /// Index for label and field selectors.

@@ -85,8 +85,8 @@ pub struct Frame {
     pub data: Bytes,
 }
 
-/// Frames buffered in each direction before the sender blocks.
-pub const QUEUE: usize = 32;
+/// Frames buffered in each direction before the sender blocks. The costs in the memory budget depend on it.
+pub const QUEUE: usize = 2;
 
 /// A stream to a node. It ends when `receive` closes; dropping it cancels the request on the node.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use crate::components::auth::user::{SERVERS, UserInfo};
 use crate::protocol::connection_limiter::ConnectionPermit;
 use crate::protocol::connection_limiter::PeerSource;
 use crate::protocol::in_flight::InFlight;
-use crate::protocol::memory_budget::Connection;
+use crate::protocol::memory_budget::{Connection, MeteredSocket};
 use crate::server::{ApiServer, PeerCertificate};
 use axum::body::Body;
 use http::Request;
@@ -63,6 +63,7 @@ impl Http2Limits {
             .max_concurrent_streams(self.streams)
             .initial_stream_window_size(self.stream_bytes)
             .initial_connection_window_size(self.connection_bytes)
+            .max_send_buf_size(self.stream_bytes as usize)
             .keep_alive_interval(Some(PING_INTERVAL))
             .timer(TokioTimer::new());
         builder
@@ -168,6 +169,7 @@ impl ApiServer {
             async move { Ok::<_, Infallible>(guard.attach_to(server.handle(request, user.as_ref(), &address).await)) }
         });
 
+        let stream = MeteredSocket { stream, connection: origin.close_handle.clone() };
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let request_timeout = first_request_timeout(first_request, &has_request);
@@ -182,7 +184,7 @@ impl ApiServer {
                     tracing::debug!("closed connection: timed out waiting for the first request");
                     return;
                 }
-                () = origin.close_handle.0.cancelled() => return,
+                () = origin.close_handle.close.cancelled() => return,
                 () = &mut revoked => {
                     tracing::info!("closed connection: client certificate expired or revoked");
                     return;

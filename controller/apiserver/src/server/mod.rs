@@ -1,5 +1,6 @@
 //! The API server: construction, the accept loop and the HTTP request pipeline.
 
+mod accounting;
 pub mod connection;
 pub mod extra_service;
 pub mod plugins;
@@ -45,7 +46,7 @@ use crate::protocol::http::media::{self, Offers, ResponseFormat, Shapes};
 use crate::protocol::http::protobuf;
 use crate::protocol::http::request::{Query, RequestInfo};
 use crate::protocol::http::respond;
-use crate::protocol::memory_budget::{self, Connection, MemoryBudget};
+use crate::protocol::memory_budget::{self, Account, BodyBudget, Connection, MemoryBudget, cost};
 use crate::protocol::node::NodeConnector;
 use crate::protocol::stream::body;
 use crate::reconcilers::bootstrap;
@@ -123,6 +124,7 @@ impl ApiServer {
             aggregator: Arc::new(Aggregator::start(context.clone(), dialer.clone())),
             fairness: Fairness::new(config.limits.requests),
             budget: MemoryBudget::new(&config.limits),
+            body_budget: BodyBudget::new(&config.limits),
             definitions: CrdCache::default(),
             service_ranges: ServiceRanges::default(),
             openapi: OpenApiHashes::default(),
@@ -366,12 +368,23 @@ impl ApiServer {
     /// client has read it.
     async fn encode_reply(
         &self,
-        reply: Reply,
+        mut reply: Reply,
         format: ResponseFormat,
         include: &str,
         parts: &mut http::request::Parts,
         trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
+        let account = Account::of(&parts.extensions)?;
+        match &mut reply {
+            Reply::Watch(watch) => watch.reserve_backlog(&account)?,
+            // The encoded object is counted as an unread chunk. A write has taken effect, so its response cannot fail.
+            Reply::Object { object, .. } if object.bytes.len() > memory_budget::SMALL_BYTES => match parts.method {
+                Method::GET => drop(account.reserve(object.bytes.len()).await?),
+                _ => account.wait_for_readers().await,
+            },
+            _ => {}
+        }
+
         let stored_bytes = match &reply {
             Reply::List(list) => list.items.bytes(),
             _ => 0,
@@ -383,20 +396,20 @@ impl ApiServer {
         let connection = parts.extensions.remove::<Connection>().unwrap_or_default();
         let reply = match reply {
             Reply::List(list) if respond::is_spliced(format) && !trace.wants_response_body() => {
-                let reservation = self.state.budget.take(respond::streaming_cost(&list)).await?;
+                let reservation = account.reserve(respond::streaming_cost(&list)).await?;
                 let list = if list.items.is_sealed() {
                     self.state.budget.run_blocking(|| list.decrypt()).await??
                 } else {
                     list.decrypt()?
                 };
                 let read_timeout = self.limits().read_timeout(stored_bytes);
-                let body = memory_budget::body(respond::chunks(list), reservation, read_timeout, connection);
-                return Ok(respond::response(200, "application/json", body));
+                let (head, _) = respond::response(200, "application/json", Body::empty()).into_parts();
+                return Ok(memory_budget::reserved(head, respond::chunks(list), reservation, read_timeout, connection));
             }
             other => other,
         };
 
-        let mut reservation = self.state.budget.take(reply.encoding_cost(format)).await?;
+        let mut reservation = account.reserve(reply.encoding_cost(format)).await?;
         let include = include.to_owned();
         let encoded = self.state.budget.run_blocking(move || reply.encode(format, &include)).await??;
         let (head, body) = encoded.into_parts();
@@ -406,10 +419,7 @@ impl ApiServer {
         // The parsed objects are freed. Reserve only the encoded bytes, which the client may read slowly.
         reservation.shrink_to(bytes.len());
         let read_timeout = self.limits().read_timeout(bytes.len());
-        Ok(Response::from_parts(
-            head,
-            memory_budget::body(memory_budget::chunks(bytes), reservation, read_timeout, connection),
-        ))
+        Ok(memory_budget::reserved(head, memory_budget::chunks(bytes), reservation, read_timeout, connection))
     }
 
     /// Rejects a certificate that is no longer valid, such as that of a removed node.
@@ -444,7 +454,7 @@ impl ApiServer {
 
     async fn route(
         &self,
-        request: Request<Body>,
+        mut request: Request<Body>,
         info: &RequestInfo,
         query: Query,
         certificate: Option<&UserInfo>,
@@ -472,9 +482,26 @@ impl ApiServer {
             query.check_timeout()?;
         }
 
+        let (account, connection) = accounting::open(&state.budget, &user, &mut request);
+        let response = self.route_authorized(request, info, query, user, address, trace).await?;
+        memory_budget::meter(response, account, connection).await
+    }
+
+    async fn route_authorized(
+        &self,
+        request: Request<Body>,
+        info: &RequestInfo,
+        query: Query,
+        user: UserInfo,
+        address: &str,
+        trace: &mut RequestTrace,
+    ) -> Result<Response, Status> {
+        let state = &self.state;
         if let Some(service) = aggregate::backend_for(&state.aggregator, info).await? {
             // The request is queued like any other, but holds no seat while it waits for the aggregated server.
             drop(state.fairness.acquire_seat(&user, info).await?);
+            let account = Account::of(request.extensions())?;
+            account.hold(cost::PROXY).await?;
             return Ok(aggregate::forward(&state.aggregator, &service, &user, request).await);
         }
 
@@ -544,7 +571,14 @@ impl ApiServer {
         format.pretty |= query.flag("pretty");
         let include = query.text("includeObject").to_string();
 
-        let (body, _reservation) = request_body::body(body, media::essence(&content_type), &user.name, state).await?;
+        let account = Account::of(&parts.extensions)?;
+        if info.verb == "watch" {
+            // A watch has no fixed buffers of its own, because it shares its queued events with the store.
+            account.hold(0).await?;
+        }
+
+        let (body, _reservation) =
+            request_body::body(body, media::essence(&content_type), account.owner(), state).await?;
         let _seat = state.fairness.acquire_seat(&user, info).await?;
         let request_parts = RequestParts { user, info: info.clone(), query, body, agent, fence: None };
         let mut call = dispatch::call(kinds, request_parts)?;
@@ -563,6 +597,16 @@ impl ApiServer {
 
 /// Opens a stream to a container, or a proxy connection.
 async fn connect(state: &State, call: &mut Call, mut parts: Parts, body: Body) -> Result<Response, Status> {
+    let buffer_bytes = match call.info.subresource.as_str() {
+        "log" => cost::NODE_OUTPUT,
+        "proxy" => cost::PROXY,
+        // Each forwarded connection reserves its own.
+        "portforward" => 0,
+        _ => cost::NODE_DUPLEX,
+    };
+    let account = Account::of(&parts.extensions)?;
+    account.hold(buffer_bytes).await?;
+
     if call.info.subresource != "proxy" {
         return subresources::connect::handle(state, call, &mut parts).await;
     }

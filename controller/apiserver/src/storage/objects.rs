@@ -329,6 +329,11 @@ pub struct Watcher {
 }
 
 impl Watcher {
+    /// The revisions of the past that are still to be delivered.
+    pub fn backlog_len(&self) -> usize {
+        self.watcher.backlog_len()
+    }
+
     /// The next batch of events. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         let batch = self.watcher.next().await?;

@@ -9,12 +9,13 @@ use crate::ServerState;
 use crate::messaging::response::error_response;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::header::CONTENT_TYPE;
-use http::{Method, Request, Uri};
+use http::request::Parts;
+use http::{Method, Request};
 use skiff_api::status::Status;
-use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use skiff_apiserver::{Account, ExtraService, Permission, PermissionCheck, Service};
 use skiff_logs::{Event, Follow, Incarnation, NodeQuery, PATH_PREFIX, Query, Record};
 use skiff_objects::selector::LabelSelector;
 use skiff_types::meta;
@@ -23,8 +24,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records that are ready at once share a chunk of the response.
-const CHUNK_RECORDS_MAX: usize = 64;
+/// Records that are ready at once share a chunk of the response, until it has this size.
+const CHUNK_BYTES: usize = 32 << 10;
+/// The buffers for one node: its stream, the HTTP client, and the longest line.
+const NODE_BYTES: usize = 1 << 20;
 /// How often a follower looks for nodes that have joined.
 const NODES_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -53,7 +56,7 @@ impl ExtraService for LogService {
         let (request, _) = request.into_parts();
         Box::pin(async move {
             let response = match request.method {
-                Method::GET => respond(server, &request.uri, may).await,
+                Method::GET => respond(server, &request, may).await,
                 _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
             };
             response.unwrap_or_else(|status| error_response(&status))
@@ -71,7 +74,8 @@ fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permis
     }
 }
 
-async fn respond(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
+async fn respond(server: Arc<ServerState>, parts: &Parts, may: PermissionCheck) -> Result<Response, Status> {
+    let uri = &parts.uri;
     let namespace = uri.path().strip_prefix(PATH_PREFIX).unwrap_or_default().to_owned();
     let query =
         axum::extract::Query::<Query>::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?.0;
@@ -94,31 +98,47 @@ async fn respond(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> R
     let request = NodeQuery { namespace: namespace.clone(), incarnation, query };
 
     let access = Access { may, may_list, namespace, pods: HashMap::new() };
-    let records = stream::unfold((gather(server.clone(), api.clone(), request), access), next_permitted);
-    let chunks = records.ready_chunks(CHUNK_RECORDS_MAX).map(|records| {
-        let mut chunk = Vec::new();
-        for record in records.iter() {
-            record.write(&mut chunk);
-        }
-        Ok::<_, Infallible>(chunk)
-    });
+    let account = Account::of(&parts.extensions)?;
+    let records = gather(server.clone(), api.clone(), request, account).await?;
+    let permitted = stream::unfold((records, access), next_permitted).fuse().boxed();
+    let chunks = stream::unfold(permitted, next_chunk).map(Ok::<_, Infallible>);
     Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(chunks)).into_response())
 }
 
 type Records = BoxStream<'static, Record>;
+
+async fn next_chunk(mut records: Records) -> Option<(Vec<u8>, Records)> {
+    let mut chunk = Vec::new();
+    records.next().await?.write(&mut chunk);
+    while chunk.len() < CHUNK_BYTES
+        && let Some(Some(record)) = records.next().now_or_never()
+    {
+        record.write(&mut chunk);
+    }
+
+    chunk.shrink_to_fit();
+    Some((chunk, records))
+}
 
 fn node_names(server: &ServerState) -> BTreeSet<String> {
     server.view.read().nodes.iter().map(|(key, _)| key.name.clone()).collect()
 }
 
 /// The records of all nodes.
-fn gather(server: Arc<ServerState>, api: skiff_apiserver::ApiServer, request: NodeQuery) -> Records {
+async fn gather(
+    server: Arc<ServerState>,
+    api: skiff_apiserver::ApiServer,
+    request: NodeQuery,
+    account: Account,
+) -> Result<Records, Status> {
     let nodes = node_names(&server);
+    account.hold(nodes.len() * NODE_BYTES).await?;
+
     let is_endless = request.query.follow == Follow::Always;
     let of_node = move |name: String| node::records(api.clone(), name, request.clone());
     let merged = skiff_logs::merge(nodes.iter().cloned().map(&of_node).collect());
     if !is_endless {
-        return merged.boxed();
+        return Ok(merged.boxed());
     }
 
     let joined = stream::unfold((server, nodes), async |(server, mut known)| {
@@ -127,8 +147,22 @@ fn gather(server: Arc<ServerState>, api: skiff_apiserver::ApiServer, request: No
         joined.retain(|name| known.insert(name.clone()));
         Some((stream::iter(joined), (server, known)))
     });
-    let later = joined.flatten().flat_map_unordered(None, of_node);
-    stream::select(merged, later.filter(|record| std::future::ready(*record != Record::Event(Event::CaughtUp)))).boxed()
+    let of_joined_node = move |node: String| {
+        let account = account.clone();
+        let records = of_node(node.clone());
+        let reserved = async move {
+            match account.hold(NODE_BYTES).await {
+                Ok(()) => records,
+                Err(status) => {
+                    stream::iter([Record::Event(Event::Unavailable { node, reason: status.message })]).boxed()
+                }
+            }
+        };
+        reserved.flatten_stream().boxed()
+    };
+    let later = joined.flatten().flat_map_unordered(None, of_joined_node);
+    let later = later.filter(|record| std::future::ready(*record != Record::Event(Event::CaughtUp)));
+    Ok(stream::select(merged, later).boxed())
 }
 
 /// Authorizes each pod when a node announces it.

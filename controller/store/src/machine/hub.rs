@@ -374,6 +374,11 @@ fn to_watch_batch(batch: FeedBatch) -> WatchBatch {
 }
 
 impl Watcher {
+    /// The revisions of the past that are still to be delivered.
+    pub fn backlog_len(&self) -> usize {
+        self.backlog.len()
+    }
+
     /// The next events, or an empty progress batch after a few idle seconds. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         if let Some(batch) = self.backlog.pop_front() {
@@ -381,6 +386,7 @@ impl Watcher {
             return Ok(batch);
         }
 
+        self.backlog.shrink_to_fit();
         match tokio::time::timeout(PROGRESS_EVERY, self.receive()).await {
             Ok(result) => result,
             Err(_) => Ok(self.progress()),

@@ -3,6 +3,7 @@
 use super::container;
 use crate::components::call::Call;
 use crate::handlers::state::State;
+use crate::protocol::memory_budget::Account;
 use crate::protocol::node::NodeRequest;
 use crate::protocol::stream::upgrade::Upgrade;
 use crate::protocol::stream::{forward, remote, route};
@@ -17,7 +18,9 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
         let target = container::target(&pod, "");
         let ports = forward::ports(&call.query)?;
         let upgrade = Upgrade::take(parts, forward::WEBSOCKET, &[forward::PROTOCOL]).await?;
-        return forward::start(upgrade, route::PodRoute { nodes: state.dialer.nodes.clone(), node, target }, ports);
+        let account = Account::of(&parts.extensions)?;
+        let route = route::PodRoute { nodes: state.dialer.nodes.clone(), node, target, account };
+        return forward::start(upgrade, route, ports);
     }
 
     let container = container::choose_container(call, &pod)?;

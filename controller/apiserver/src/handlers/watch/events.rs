@@ -1,6 +1,6 @@
 //! Encodes a watch as a streaming response: one line per event in JSON, length-prefixed frames in protobuf.
 
-use super::{WatchEvent, WatchStream};
+use super::{WatchEvent, WatchStream, backlog};
 use crate::protocol::http::media::{self, Format, ResponseFormat, Shape, meta_version};
 use crate::protocol::http::protobuf;
 use crate::protocol::http::shapes::{Include, partial, row, table_of};
@@ -22,7 +22,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// The media type and streaming body of a watch.
 pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Result<(&'static str, Body), Status> {
     let encoder = EventEncoder { kind: stream.kind.clone(), output, include: Include::parse(include)?, is_first: true };
-    let chunks = stream::unfold((stream, encoder), async |(mut stream, mut encoder)| {
+    let chunks = stream::unfold((backlog::supervise(stream), encoder), async |(shared, mut encoder)| {
+        let mut stream = shared.lock().await;
         let first = stream.next().await?;
         let mut chunk = Vec::with_capacity(if stream.has_ready() { CHUNK_BYTES + CHUNK_BYTES / 4 } else { 0 });
         encoder.write(&mut chunk, first);
@@ -32,7 +33,11 @@ pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Resu
                 None => break,
             }
         }
-        Some((Ok::<_, Infallible>(Bytes::from(chunk)), (stream, encoder)))
+        drop(stream);
+
+        // The memory budget counts the length.
+        chunk.shrink_to_fit();
+        Some((Ok::<_, Infallible>(Bytes::from(chunk)), (shared, encoder)))
     });
 
     let media = match output.format {

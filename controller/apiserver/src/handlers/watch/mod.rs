@@ -3,6 +3,7 @@
 //! A watch first sends the initial events (if the client gave no version, or requested them), then the store's events.
 //! With a selector, an object that starts to match is ADDED and one that stops matching is DELETED.
 
+mod backlog;
 pub mod events;
 
 use super::selection::Selection;
@@ -11,6 +12,7 @@ use crate::components::call::Call;
 use crate::components::custom::{KindMonitor, convert};
 use crate::context::node_leases::{self, RENEW_INTERVAL};
 use crate::handlers::state::State;
+use crate::protocol::memory_budget::{Account, Reservation};
 use crate::storage::encode::Stored;
 use crate::storage::errors::store_status;
 use crate::storage::forms;
@@ -18,7 +20,9 @@ use crate::storage::objects::{WatchError, Watcher};
 use crate::storage::read::Consistency;
 use skiff_api::Kind;
 use skiff_api::status::Status;
-use skiff_store::{Event, KeyRange, RangeRequest, Revision, WatchBatch, WatchError as StoreWatchError, WatchRequest};
+use skiff_store::{
+    Event, KeyRange, RangeRequest, Revision, Store, WatchBatch, WatchError as StoreWatchError, WatchRequest,
+};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +91,11 @@ pub struct WatchStream {
     last_bookmark: Revision,
     has_failed: bool,
     renewals: Option<Renewals>,
+    store: Store,
+    /// `None` for the in-process client.
+    account: Option<Account>,
+    /// Covers queued events until all of them are sent.
+    backlog: Vec<Reservation>,
 }
 
 /// The source of the events that a watch of node Leases reports without a write.
@@ -201,6 +210,9 @@ pub async fn open(
         last_bookmark: last_revision,
         has_failed,
         renewals,
+        store: state.store.store().clone(),
+        account: None,
+        backlog: Vec::new(),
     })
 }
 
@@ -239,6 +251,7 @@ impl WatchStream {
                 Some(watch_event) => return Some(watch_event),
                 None => {}
             }
+            self.release_sent_backlog();
             if self.has_failed {
                 return None;
             }
@@ -336,6 +349,8 @@ impl WatchStream {
 
     /// Whether an event is available without waiting.
     pub fn has_ready(&mut self) -> bool {
+        self.release_sent_backlog();
+
         // A watch that fell behind sends several of the store's batches in one write.
         while self.ready.is_empty()
             && let Some(next) =

@@ -5,9 +5,11 @@
 
 use super::PING_INTERVAL;
 use super::upgrade::Upgrade;
+use super::websocket::WebSocket;
 use crate::protocol::http::protobuf;
+use crate::protocol::memory_budget::Account;
 use axum::body::Body;
-use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use axum::extract::ws::{CloseFrame, Message, close_code};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -20,6 +22,8 @@ use tokio::time::Instant;
 
 const LOG: &[&str] = &["binary.k8s.io", "base64.binary.k8s.io", ""];
 const WATCH: &[&str] = &["binary.k8s.io", "base64.binary.k8s.io", ""];
+/// An event is in the buffer that splits chunks, in its message and in the socket's buffer.
+const EVENT_COPIES: usize = 3;
 
 /// The encoding of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +98,11 @@ pub async fn send_as_messages(parts: &mut Parts, response: Response, is_watch: b
         _ => Encoding::Bytes,
     };
 
-    Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), encoding, framing)))
+    let account = Account::of(&parts.extensions)?;
+    Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), encoding, framing, account)))
 }
 
-async fn send(socket: WebSocket, body: Body, encoding: Encoding, framing: Framing) {
+async fn send(socket: WebSocket, body: Body, encoding: Encoding, framing: Framing, account: Account) {
     let (mut sink, mut source) = socket.split();
     let listening = async {
         // Client messages are ignored; reading only detects a disconnect.
@@ -112,7 +117,7 @@ async fn send(socket: WebSocket, body: Body, encoding: Encoding, framing: Framin
         let mut chunks = body.into_data_stream();
         let mut pending = BytesMut::new();
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
-        loop {
+        let code = loop {
             let chunk = tokio::select! {
                 chunk = chunks.next() => chunk,
                 _ = pings.tick() => {
@@ -122,14 +127,18 @@ async fn send(socket: WebSocket, body: Body, encoding: Encoding, framing: Framin
                     continue;
                 }
             };
-            let Some(Ok(chunk)) = chunk else { break };
+            let Some(Ok(chunk)) = chunk else { break close_code::NORMAL };
+            // A log's chunks are small, and the stream's cost covers them.
+            if framing != Framing::Anywhere && account.hold_message(chunk.len() * EVENT_COPIES).is_err() {
+                break close_code::AGAIN;
+            }
             for message in messages(&mut pending, chunk, framing) {
                 if sink.send(encoding.message(message)).await.is_err() {
                     return;
                 }
             }
-        }
-        let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
+        };
+        let close = CloseFrame { code, reason: "".into() };
         let _ = sink.send(Message::Close(Some(close))).await;
     };
 

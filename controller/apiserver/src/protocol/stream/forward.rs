@@ -1,7 +1,7 @@
 //! Port-forward over SPDY. Each client connection is a pair of streams, one for data and one for errors.
 //!
 //! Source: the portforward.k8s.io protocol. Streams carry the headers `streamtype` (`data` or `error`), `port` and
-//! `requestid`, which pairs them. Each pair becomes one [`NodeRequest::PortForward`].
+//! `requestid`, which pairs them. Each pair becomes one stream to the node.
 
 use super::channels::ChannelProtocol;
 use super::route::{PodRoute, parse_final_status};
@@ -9,7 +9,7 @@ use super::spdy::{Incoming, Session, Stream};
 use super::upgrade::{Upgrade, switch_to_spdy, tunnel};
 use super::{PING_INTERVAL, ports};
 use crate::protocol::http::request::Query;
-use crate::protocol::node::{Frame, NodeRequest, NodeStream, channel};
+use crate::protocol::node::{Frame, NodeStream, channel};
 use axum::response::Response;
 use bytes::Bytes;
 use skiff_api::status::Status;
@@ -111,8 +111,8 @@ async fn forward(route: Arc<PodRoute>, data: Stream, error: Stream) {
 }
 
 async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status> {
-    let request = NodeRequest::PortForward { target: route.target.clone(), port };
-    let NodeStream { send: to_node, receive: mut from_node } = route.nodes.open(&route.node, request).await?;
+    let (stream, _reservation) = route.connect(port).await?;
+    let NodeStream { send: to_node, receive: mut from_node } = stream;
     let Stream { mut receive, send, .. } = data;
 
     // The directions run independently, so that a pod that is blocked on writing cannot cause a deadlock.

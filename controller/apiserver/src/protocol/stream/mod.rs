@@ -18,7 +18,8 @@ pub mod remote;
 pub mod route;
 pub mod spdy;
 pub mod upgrade;
+mod websocket;
 
 pub use route::parse_final_status;
 
-use limits::{CHUNK_BYTES_MAX, PING_INTERVAL};
+use limits::{PING_INTERVAL, take_chunk};

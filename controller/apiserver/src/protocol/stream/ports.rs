@@ -7,9 +7,10 @@
 
 use super::channels::ChannelProtocol;
 use super::route::{PodRoute, parse_final_status};
-use super::{CHUNK_BYTES_MAX, PING_INTERVAL};
-use crate::protocol::node::{Frame, NodeRequest, NodeStream, channel};
-use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use super::websocket::WebSocket;
+use super::{PING_INTERVAL, take_chunk};
+use crate::protocol::node::{Frame, NodeStream, channel};
+use axum::extract::ws::{CloseFrame, Message, close_code};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use skiff_api::status::Status;
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Messages buffered in each direction.
-const QUEUE: usize = 8;
+const QUEUE: usize = 2;
 const CLOSE: u8 = 255;
 /// Maximum ports per request. A channel number is a byte or a single character.
 pub const PORTS_MAX: usize = 16;
@@ -51,7 +52,7 @@ pub async fn serve(socket: WebSocket, protocol: ChannelProtocol, route: Arc<PodR
             }
             let Some(Some(input)) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
             while !data.is_empty() {
-                let chunk = data.split_to(data.len().min(CHUNK_BYTES_MAX));
+                let chunk = take_chunk(&mut data);
                 if input.send(chunk).await.is_err() {
                     break;
                 }
@@ -108,8 +109,8 @@ async fn relay(
     channels: &PortChannels,
     mut received: mpsc::Receiver<Bytes>,
 ) -> Result<(), Status> {
-    let request = NodeRequest::PortForward { target: route.target.clone(), port };
-    let NodeStream { send, mut receive } = route.nodes.open(&route.node, request).await?;
+    let (stream, _reservation) = route.connect(port).await?;
+    let NodeStream { send, mut receive } = stream;
 
     let upstream = async {
         while let Some(data) = received.recv().await {

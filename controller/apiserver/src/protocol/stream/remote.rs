@@ -7,9 +7,10 @@ use super::channels::ChannelProtocol;
 use super::spdy::session::CLOSE_WAIT_MAX;
 use super::spdy::{Inbox, Incoming, Session, Stream, session};
 use super::upgrade::{Upgrade, switch_to_spdy};
-use super::{CHUNK_BYTES_MAX, PING_INTERVAL};
+use super::websocket::WebSocket;
+use super::{PING_INTERVAL, take_chunk};
 use crate::protocol::node::{Frame, NodeStream, channel};
-use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use axum::extract::ws::{CloseFrame, Message, close_code};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
@@ -134,7 +135,7 @@ async fn to_node(
 
         // Split into chunks, so that queue lengths bound memory. Empty messages are forwarded too.
         loop {
-            let chunk = data.split_to(data.len().min(CHUNK_BYTES_MAX));
+            let chunk = take_chunk(&mut data);
             let frame = Frame { channel, data: chunk };
             if accepts(&frame, requested, protocol.closes) {
                 // If the command stopped reading, its exit status follows.

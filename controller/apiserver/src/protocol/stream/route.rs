@@ -1,7 +1,8 @@
 //! The target of a port-forward request (`PodRoute`): the pod, its node and the connector to the node agent, for both
 //! WebSocket and SPDY clients.
 
-use crate::protocol::node::{NodeConnector, Target};
+use crate::protocol::memory_budget::{Account, Reservation, cost};
+use crate::protocol::node::{NodeConnector, NodeRequest, NodeStream, Target};
 use skiff_api::status::Status;
 use std::sync::Arc;
 
@@ -10,6 +11,16 @@ pub struct PodRoute {
     pub nodes: Arc<dyn NodeConnector>,
     pub node: String,
     pub target: Target,
+    pub account: Account,
+}
+
+impl PodRoute {
+    /// Opens one connection to a port. The reservation covers its buffers.
+    pub async fn connect(&self, port: u16) -> Result<(NodeStream, Reservation), Status> {
+        let reservation = self.account.reserve(cost::NODE_DUPLEX).await?;
+        let request = NodeRequest::PortForward { target: self.target.clone(), port };
+        Ok((self.nodes.open(&self.node, request).await?, reservation))
+    }
 }
 
 /// Parses the final status of a node's stream.

@@ -1,9 +1,11 @@
 //! Upgrades an HTTP request to WebSocket (RFC 6455) or SPDY/3.1.
 
 use super::spdy::Session;
+use super::websocket::{Handshake, WebSocket};
+use crate::protocol::memory_budget::{Account, cost};
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::extract::ws::{Message, WebSocketUpgrade};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -17,19 +19,29 @@ use std::io;
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// The largest message that a client may send. kubectl's are 32 KiB, and Ansible's 1 MiB and a byte; the Python
-/// client sends whatever it is given as one message.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// A requested upgrade, with the negotiated subprotocol.
 pub enum Upgrade {
-    WebSocket(Box<WebSocketUpgrade>, &'static str),
+    WebSocket(Box<Handshake>, &'static str),
     Spdy(OnUpgrade, &'static str),
 }
 
 impl Upgrade {
-    /// Negotiates the subprotocol. Each list is in order of preference.
+    /// Negotiates the subprotocol, and reserves its buffers. Each list is in order of preference.
     pub async fn take(parts: &mut Parts, websocket: &[&'static str], spdy: &[&'static str]) -> Result<Self, Status> {
+        let upgrade = Upgrade::negotiate(parts, websocket, spdy).await?;
+        let is_spdy = match &upgrade {
+            Upgrade::WebSocket(_, protocol) => protocol.starts_with("SPDY/"),
+            Upgrade::Spdy(..) => true,
+        };
+        if is_spdy {
+            let account = Account::of(&parts.extensions)?;
+            account.hold(cost::SPDY).await?;
+        }
+        Ok(upgrade)
+    }
+
+    async fn negotiate(parts: &mut Parts, websocket: &[&'static str], spdy: &[&'static str]) -> Result<Self, Status> {
         if requests_upgrade(parts, "websocket") {
             let upgrade = WebSocketUpgrade::from_request_parts(parts, &()).await;
             let upgrade =
@@ -37,9 +49,9 @@ impl Upgrade {
             let requested: Vec<&str> = upgrade.requested_protocols().filter_map(|value| value.to_str().ok()).collect();
             let requested = if requested.is_empty() { vec![""] } else { requested };
             let protocol = choose(&requested, websocket)?;
-            let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX);
             let upgrade = if protocol.is_empty() { upgrade } else { upgrade.protocols([protocol]) };
-            return Ok(Upgrade::WebSocket(Box::new(upgrade), protocol));
+            let connection = parts.extensions.get().cloned().unwrap_or_default();
+            return Ok(Upgrade::WebSocket(Box::new(Handshake { upgrade, connection }), protocol));
         }
 
         if requests_upgrade(parts, "SPDY/3.1") {

@@ -8,13 +8,15 @@ use crate::components::auth::rbac::{Attributes, Decision};
 use crate::components::auth::user::{UNAUTHENTICATED, UserInfo};
 use crate::handlers::request_trace::RequestTrace;
 use crate::protocol::http::request::RequestInfo;
-use crate::server::{ApiServer, PeerCertificate};
+use crate::protocol::memory_budget::{self, SMALL_BYTES, cost};
+use crate::server::{ApiServer, PeerCertificate, accounting};
 use axum::body::Body;
 use axum::response::Response;
 use base64::Engine as _;
 use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Request};
+use hyper::body::Body as _;
 use skiff_api::status::Status;
 use std::sync::Arc;
 use std::time::Instant;
@@ -65,13 +67,32 @@ impl ApiServer {
         let mut trace = RequestTrace::of(&self.state, &request, &info);
 
         let (parts, body) = request.into_parts();
-        let response = match self.admit(service, &parts, certificate, &mut trace).await {
-            Ok(user) => service.handle(Request::from_parts(parts, body), self.permission_check(user)).await,
-            Err(status) => service.error_response(&trace.record_error(status)),
+        let outcome = match self.admit(service, &parts, certificate, &mut trace).await {
+            Ok(user) => self.call_metered(service, Request::from_parts(parts, body), user).await,
+            Err(status) => Err(status),
         };
+        let response = outcome.unwrap_or_else(|status| service.error_response(&trace.record_error(status)));
 
         self.state.metrics.end(&info.verb, "", response.status().as_u16(), started_at.elapsed());
         trace.finish(response)
+    }
+
+    /// Calls the service. Uploads and responses count against the user's share of the memory budget.
+    async fn call_metered(
+        &self,
+        service: &dyn ExtraService,
+        mut request: Request<Body>,
+        user: UserInfo,
+    ) -> Result<Response, Status> {
+        let (account, connection) = accounting::open(&self.state.budget, &user, &mut request);
+        let is_large = request.body().size_hint().exact().is_none_or(|bytes| bytes > SMALL_BYTES as u64);
+        let is_upload = is_large && !request.body().is_end_stream();
+        if is_upload {
+            account.hold(cost::DEFAULT).await?;
+        }
+
+        let response = service.handle(request, self.permission_check(user)).await;
+        memory_budget::meter(response, account, connection).await
     }
 
     /// Authenticates and authorizes the request, and returns the user.

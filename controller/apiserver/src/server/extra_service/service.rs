@@ -31,9 +31,11 @@ pub trait ExtraService: Send + Sync {
     /// The permission that a request requires. `None` if authentication is enough.
     fn required_permission(&self, method: &Method, path: &str) -> Option<Permission>;
 
-    /// Formats an authentication or authorization error (401, 403 or a server error) in the service's own format.
+    /// Formats a rejection (401, 403, 429 or a server error) in the service's own format.
     fn error_response(&self, status: &Status) -> Response;
 
+    /// A streaming response counts against the memory budget. A handler that buffers more than 512 KiB for it must
+    /// declare that with [`crate::Account::hold`].
     fn handle(&self, request: Request<Body>, is_allowed: PermissionCheck) -> BoxFuture<'static, Response>;
 }
 

@@ -15,18 +15,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Chunks buffered per stream, and frames buffered for writing.
-const QUEUE: usize = 16;
+const QUEUE: usize = 8;
 /// Data frames are split into chunks of at most this size.
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// Streams that may be open at the same time on one connection.
 const STREAMS_MAX: usize = 1024;
 /// Maximum buffered bytes across all streams. At this limit, reading from the connection pauses.
-const BUFFERED_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_BYTES_MAX: usize = 384 << 10;
+/// The memory that a stream's headers may take. Kubernetes clients send three short ones.
+const HEADERS_BYTES_MAX: usize = 1024;
 /// Minimum accounted size of a chunk, to cover its queue overhead.
 const CHUNK_BYTES_MIN: usize = 256;
 /// How long a client may take to close its half when ours is done.
 pub const CLOSE_WAIT_MAX: Duration = Duration::from_secs(60);
-/// RST_STREAM status: the stream limit is reached.
+/// RST_STREAM status: the stream exceeds a limit.
 const REFUSED: u32 = 3;
 /// RST_STREAM status: the stream is no longer needed.
 const CANCEL: u32 = 5;
@@ -238,7 +240,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn open(&mut self, stream: u32, fin: bool, headers: Headers) -> Result<(), ReadError> {
         self.streams.retain(|_, queue| !queue.is_closed());
         let out = self.out.upgrade().ok_or(ReadError::Closed)?;
-        if self.streams.len() >= STREAMS_MAX {
+        let header_bytes: usize = headers.iter().map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len()).sum();
+        if self.streams.len() >= STREAMS_MAX || header_bytes > HEADERS_BYTES_MAX {
             let reset = Frame::Reset { stream, status: REFUSED };
             return out.send(reset).await.map_err(|_| ReadError::Closed);
         }

@@ -1,0 +1,94 @@
+//! Counts an upgraded connection, which outlives its response, until its socket closes.
+//!
+//! The WebSocket library collects a whole message before it returns any of it. Only the socket sees that buffer grow.
+
+use super::account::Account;
+use parking_lot::Mutex;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
+
+/// A received message is in the read buffer, and again once it is assembled or decoded.
+const MESSAGE_COPIES: usize = 2;
+
+/// A request's handle on its connection.
+#[derive(Clone, Default)]
+pub struct Connection {
+    /// Closes the connection, unless it was upgraded.
+    pub close: CancellationToken,
+    upgraded: Arc<Mutex<Upgraded>>,
+}
+
+#[derive(Default)]
+struct Upgraded {
+    account: Option<Account>,
+    /// `None` for protocols that pass input on as it arrives.
+    buffered_bytes: Option<usize>,
+}
+
+impl Connection {
+    pub(super) fn upgrade(&self, account: Account) {
+        self.upgraded.lock().account = Some(account);
+    }
+
+    /// Reports how much input the protocol still buffers. All further input counts on top of that.
+    pub fn set_buffered(&self, bytes: usize) {
+        self.upgraded.lock().buffered_bytes = Some(bytes);
+    }
+
+    fn count_input(&self, bytes: usize) -> io::Result<()> {
+        let mut upgraded = self.upgraded.lock();
+        let Upgraded { account: Some(account), buffered_bytes: Some(buffered) } = &mut *upgraded else { return Ok(()) };
+
+        *buffered += bytes;
+        account.hold_message(*buffered * MESSAGE_COPIES).map_err(|status| {
+            tracing::debug!("closing a WebSocket: {}", status.message);
+            io::Error::other(status.message)
+        })
+    }
+}
+
+/// A client's socket. Reading fails when buffered input exceeds the user's share.
+pub struct MeteredSocket<S> {
+    pub stream: S,
+    pub connection: Connection,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredSocket<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+
+        let counted = self.connection.count_input(buffer.filled().len() - before);
+        Poll::Ready(counted.inspect_err(|_| buffer.set_filled(before)))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredSocket<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffers: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
