@@ -8,6 +8,8 @@ use std::str::Chars;
 
 /// Maximum nesting of brackets, which bounds the parser's recursion.
 const DEPTH_MAX: usize = 8;
+/// Maximum nesting of `{range}`, which bounds the recursion of rendering.
+const RANGES_MAX: usize = 100;
 
 crate::message_error! {
     /// A JSONPath or template that cannot be parsed.
@@ -111,6 +113,9 @@ impl Template {
                             ranges.pop().filter(|_| !ranges.is_empty()).ok_or("{end} without {range}")?;
                         Node::Range(path, nodes)
                     } else if let Some(path) = action.strip_prefix("range ") {
+                        if ranges.len() > RANGES_MAX {
+                            return Err(format!("more than {RANGES_MAX} ranges are nested").into());
+                        }
                         ranges.push((parse_path(path.trim())?, Vec::new()));
                         continue;
                     } else if action.starts_with(['"', '\'']) {
@@ -407,6 +412,14 @@ fn matches(path: &[Step], test: Option<&(String, Operand)>, root: &Value, value:
 mod tests {
     use super::*;
     use skiff_json::json;
+
+    #[test]
+    fn limits_nested_ranges() {
+        let nested = |depth| Template::parse(&format!("{}x{}", "{range @}".repeat(depth), "{end}".repeat(depth)));
+
+        assert_eq!(nested(RANGES_MAX).unwrap().render(&json!({})), "x");
+        assert!(nested(100_000).is_err());
+    }
 
     #[test]
     fn renders_templates() {

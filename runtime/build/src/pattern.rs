@@ -7,6 +7,9 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+/// Checked before a result is built, because `${a//?/$a}` squares a value's length.
+const INSERTED_BYTES_MAX: usize = 1 << 20;
+
 /// A pattern for a relative path.
 #[derive(Debug, Clone)]
 pub enum PathPattern {
@@ -124,6 +127,9 @@ pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
 /// Replaces the first match or all matches.
 pub fn replace(value: &str, pattern: &str, replacement: &str, replace_all: bool) -> Result<String, String> {
     let expression = compile(&shell_to_regex(pattern, true).concat(), pattern)?;
+    if replace_all && expression.find_iter(value).count().saturating_mul(replacement.len()) > INSERTED_BYTES_MAX {
+        return Err(format!("the replacements have more than {INSERTED_BYTES_MAX} bytes"));
+    }
     Ok(expression.replacen(value, usize::from(!replace_all), regex::NoExpand(replacement)).into_owned())
 }
 
@@ -151,6 +157,13 @@ fn shell_to_regex(pattern: &str, longest: bool) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replacement_cannot_square_a_value() {
+        let value = "x".repeat(2000);
+        assert!(replace(&value, "?", &value, true).is_err());
+        assert_eq!(replace(&value, "?", &value, false).unwrap().len(), 3999);
+    }
 
     #[test]
     fn glob_patterns_match_paths() {

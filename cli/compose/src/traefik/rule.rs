@@ -2,6 +2,8 @@
 
 /// Bounds the nesting of parentheses.
 const DEPTH_MAX: usize = 16;
+/// Bounds the alternatives, which `&&` multiplies.
+const MATCHES_MAX: usize = 8192;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Match {
@@ -10,7 +12,7 @@ pub struct Match {
     pub is_exact: bool,
 }
 
-/// The alternatives of a rule. `None` if it has anything but `Host`, `Path` and `PathPrefix`.
+/// The alternatives of a rule. `None` if it has anything but `Host`, `Path` and `PathPrefix`, or too many.
 pub fn parse(mut rule: &str) -> Option<Vec<Match>> {
     any_of(&mut rule, 0).filter(|_| rule.trim().is_empty())
 }
@@ -23,6 +25,9 @@ fn any_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
     let mut matches = all_of(rest, depth)?;
     while skip(rest, "||") {
         matches.extend(all_of(rest, depth)?);
+        if matches.len() > MATCHES_MAX {
+            return None;
+        }
     }
     Some(matches)
 }
@@ -41,6 +46,9 @@ fn all_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
     let mut matches = matcher(rest, depth)?;
     while skip(rest, "&&") {
         let others = matcher(rest, depth)?;
+        if matches.len() * others.len() > MATCHES_MAX {
+            return None;
+        }
         matches =
             matches.iter().flat_map(|left| others.iter().map(|right| intersect(left, right))).collect::<Option<_>>()?;
     }
@@ -67,4 +75,18 @@ fn matcher(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
         }
     };
     arguments.split(',').map(convert).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_the_product_of_hosts_and_paths() {
+        let rule = |count| format!("Host({}) && Path({})", vec!["`a`"; count].join(","), vec!["`/`"; count].join(","));
+
+        assert_eq!(parse(&rule(90)).unwrap().len(), 8100);
+        assert_eq!(parse(&rule(91)), None);
+        assert_eq!(parse(&format!("{0} || {0}", rule(90))), None);
+    }
 }

@@ -7,6 +7,8 @@ use std::path::Path;
 
 /// Bounds the recursion for `${A:-${B:-...}}`.
 const DEPTH_MAX: usize = 32;
+/// Bounds one value, which a line such as `A=$A$A` doubles. No object can hold a larger one.
+const VALUE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
@@ -55,6 +57,7 @@ impl Variables {
                 out.push('$');
                 rest.strip_prefix('$').unwrap_or(rest)
             };
+            ensure!(out.len() <= VALUE_BYTES_MAX, "a value expands to more than 4 MiB; mount it as a file instead");
         }
         Ok(out + text)
     }
@@ -161,6 +164,14 @@ mod tests {
 
     fn variables() -> Variables {
         Variables { values: [("A", "a"), ("E", "")].map(|(k, v)| (k.into(), v.into())).into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_value_cannot_double_without_end() {
+        let double = |value, _| Variables::default().expand("$A$A", &[("A".into(), value)], 0);
+
+        assert_eq!((0..10).try_fold("x".to_owned(), double).unwrap().len(), 1024);
+        assert!((0..24).try_fold("x".to_owned(), double).is_err());
     }
 
     #[test]

@@ -21,13 +21,15 @@ pub const PATH_BYTES_MAX: usize = 4096;
 pub const CONTENT_BYTES_MAX: u64 = 128 << 30;
 
 const BLOCK: usize = 512;
+/// Maximum blocks of a GNU sparse map, which the library also buffers. Each lists 21 regions.
+const SPARSE_BLOCKS_MAX: u32 = 16_384;
 
 /// Parser state.
 enum Expect {
     /// A header, possibly partly read.
     Header,
     /// A continuation of a sparse file's map (GNU), then content of that length.
-    SparseMap { content_bytes: u64 },
+    SparseMap { content_bytes: u64, blocks: u32 },
     /// An extended record that is being read. A PAX record is stored, because its `size` applies to the next entry.
     Record { remaining: u64, padding: u64, is_pax: bool },
     /// Content and padding.
@@ -123,10 +125,15 @@ impl<R: Read> TarGuard<R> {
     }
 
     fn read_block(&mut self, block: &[u8]) -> io::Result<()> {
-        if let Expect::SparseMap { content_bytes } = self.expect {
+        if let Expect::SparseMap { content_bytes, blocks } = self.expect {
+            if blocks == SPARSE_BLOCKS_MAX {
+                return Err(limit_exceeded(&format!("a sparse map of more than {SPARSE_BLOCKS_MAX} blocks")));
+            }
             // The last used byte indicates whether another block follows (GNU tar manual, "Basic Tar Format").
-            self.expect =
-                if block[504] == 0 { expect_content(content_bytes) } else { Expect::SparseMap { content_bytes } };
+            self.expect = match block[504] {
+                1 => Expect::SparseMap { content_bytes, blocks: blocks + 1 },
+                _ => expect_content(content_bytes),
+            };
             return self.count_entry();
         }
         if block.iter().all(|byte| *byte == 0) {
@@ -149,7 +156,13 @@ impl<R: Read> TarGuard<R> {
                 )));
             }
             self.record.clear();
-            let is_pax = kind.is_pax_local_extensions();
+
+            // The library returns a global header, or one without a magic number, as an entry. That uses up the size.
+            let has_magic = header.as_gnu().is_some() || header.as_ustar().is_some();
+            if !has_magic || kind.is_pax_global_extensions() {
+                self.size = None;
+            }
+            let is_pax = has_magic && kind.is_pax_local_extensions();
             self.expect = Expect::Record { remaining: size, padding: pad_to_block(size)? - size, is_pax };
             return Ok(());
         }
@@ -157,8 +170,11 @@ impl<R: Read> TarGuard<R> {
         let size = self.size.take().unwrap_or(size);
         let padded_size = pad_to_block(size)?;
         let is_extended = kind.is_gnu_sparse() && header.as_gnu().is_some_and(|gnu| gnu.is_extended());
-        self.expect =
-            if is_extended { Expect::SparseMap { content_bytes: padded_size } } else { expect_content(padded_size) };
+        self.expect = if is_extended {
+            Expect::SparseMap { content_bytes: padded_size, blocks: 0 }
+        } else {
+            expect_content(padded_size)
+        };
         Ok(())
     }
 
@@ -279,6 +295,39 @@ mod tests {
 
         let longest = vec![b'n'; RECORD_BYTES_MAX as usize];
         check(&[header(EntryType::GNULongName, RECORD_BYTES_MAX).as_bytes(), &longest, &file(0)], true);
+    }
+
+    fn sparse_map(flags: &[u8]) -> Vec<u8> {
+        let mut sparse = header(EntryType::GNUSparse, 0);
+        sparse.as_gnu_mut().unwrap().set_is_extended(true);
+        let blocks = flags.iter().map(|flag| block(&[&[0; 504][..], &[*flag]].concat()));
+        [sparse.as_bytes().to_vec()].into_iter().chain(blocks).collect::<Vec<_>>().concat()
+    }
+
+    #[test]
+    fn no_header_that_the_library_reads_is_taken_for_content() {
+        let of = |kind, size| header(kind, size).as_bytes().to_vec();
+        let size = block(b"13 size=1024\n");
+        let mut without_magic = of(EntryType::XHeader, 13);
+        without_magic[257..265].fill(0);
+
+        for (case, before) in [
+            ("no magic", [without_magic, size.clone(), of(EntryType::Regular, 0)].concat()),
+            (
+                "global",
+                [of(EntryType::XHeader, 13), size, of(EntryType::XGlobalHeader, 0), of(EntryType::Regular, 0)].concat(),
+            ),
+            ("sparse", sparse_map(&[2])),
+        ] {
+            assert!(read(&before).is_ok(), "{case}");
+            assert!(read(&[before, of(EntryType::GNULongName, RECORD_BYTES_MAX + 1)].concat()).is_err(), "{case}");
+        }
+    }
+
+    #[test]
+    fn limits_gnu_sparse_maps() {
+        assert!(read(&sparse_map(&[1, 1, 0])).is_ok());
+        assert!(read(&sparse_map(&[1; SPARSE_BLOCKS_MAX as usize + 1])).is_err());
     }
 
     #[test]
