@@ -1,5 +1,5 @@
-//! Checks the conventions that clippy cannot: crate edges, import cycles, module headers, line width, dead files and
-//! field names.
+//! Checks the conventions that clippy cannot: crate edges, import cycles, module headers, line width, dead files,
+//! field names, and the declarations of annotations and labels.
 //!
 //! The lists in `exceptions.rs` may only shrink: an entry that no longer applies fails too.
 
@@ -7,6 +7,7 @@ mod cycles;
 mod edges;
 mod exceptions;
 mod field_paths;
+mod keys;
 mod self_tests;
 mod source;
 mod tree;

@@ -6,9 +6,8 @@ use crate::pods;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use skiff_json::{Value, json};
-use skiff_types::fencing::{SPARE_FOR, runs_once};
-use skiff_types::original;
-use skiff_types::pod_moves::MOVE;
+use skiff_objects::keys::{Place, is_inherited};
+use skiff_types::fencing::runs_once;
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -143,10 +142,10 @@ impl<'a> Parent<'a> {
     /// Builds a pod from a template, with a generated name.
     pub fn pod(self, template: &PodTemplateSpec) -> Value {
         let mut meta = template.metadata.clone().unwrap_or_default();
-        // A template copied from a replacement pod must not make all its pods count as one replica, or run its images.
-        if let Some(annotations) = &mut meta.annotations {
-            for key in [SPARE_FOR, MOVE, original::IMAGES, original::ARCHITECTURE, original::REPLACES] {
-                annotations.remove(key);
+        // Admission trusts a controller's pods, and an earlier release stored templates with any key.
+        for (place, entries) in [(Place::Annotation, &mut meta.annotations), (Place::Label, &mut meta.labels)] {
+            if let Some(entries) = entries {
+                entries.retain(|key, _| is_inherited("Pod", place, key));
             }
         }
 

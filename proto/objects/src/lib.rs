@@ -18,6 +18,7 @@ pub mod feed;
 pub mod handlers;
 pub mod hpa_queries;
 pub mod ingress;
+pub mod keys;
 pub mod messages;
 pub mod network_policy;
 pub mod object;

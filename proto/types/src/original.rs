@@ -9,8 +9,11 @@ pub const ARCHITECTURE: &str = "skiff.dev/original-architecture";
 /// The UID of the fenced pod that a pod replaces.
 pub const REPLACES: &str = "skiff.dev/replaces";
 
-/// The digest that a container has in the value of [`IMAGES`], unless its spec now names another image.
+/// The digest that a container has in the value of [`IMAGES`], unless its spec now names another image or a digest.
 pub fn digest<'a>(images: &'a str, container: &str, image: &str) -> Option<&'a str> {
+    if image.contains('@') {
+        return None;
+    }
     crate::compose::value_of(images, container)?.strip_prefix(image)?.strip_prefix('@')
 }
 
@@ -25,6 +28,11 @@ pub fn pair(container: &str, image: &str, image_id: &str, inherited: &str) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_digest_in_the_spec_is_never_replaced() {
+        assert_eq!(digest("c=web@sha256:a@sha256:b", "c", "web@sha256:a"), None);
+    }
 
     #[test]
     fn a_container_passes_on_the_digest_that_it_ran_or_was_to_run() {

@@ -38,19 +38,6 @@ pub const FORMER_CLAIM_CLASS: StateAnnotation = state!("former-class");
 /// On a VolumeSnapshot whose finalizer is Skiff's rather than a sidecar's: its driver.
 pub const SNAPSHOT_DRIVER: StateAnnotation = state!("snapshot-of-driver");
 
-/// The state that objects of a kind can have.
-pub fn of_kind(group: &str, kind: &str) -> &'static [StateAnnotation] {
-    match (group, kind) {
-        ("apps", "Deployment" | "StatefulSet" | "DaemonSet") => {
-            &[ACCEPTED_REVISION, FAILED_REVISION, ROLLBACK, CONFIG_HASHES, ROLLOUT_CAUSE]
-        }
-        ("autoscaling", "HorizontalPodAutoscaler") => &[SCALE_HISTORY],
-        ("", "PersistentVolumeClaim") => &[FORMER_CLAIM_CLASS],
-        ("snapshot.storage.k8s.io", "VolumeSnapshot") => &[SNAPSHOT_DRIVER],
-        _ => &[],
-    }
-}
-
 impl StateAnnotation {
     pub fn get(self, object: &Value) -> Option<&str> {
         meta::annotation(object, self.legacy_key).or_else(|| meta::annotation(object, self.key))

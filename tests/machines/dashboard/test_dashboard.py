@@ -174,7 +174,7 @@ def test_rejected_credentials_are_loaded_again(cluster):
 def planted_objects():
     """Objects with markup in each field whose validation admits it. Names and labels admit none."""
     text = MARKUP + ESCAPES
-    notes = {"note": text, "kubernetes.io/change-cause": text, "skiff.dev/spare-for": text}
+    notes = {"note": text, "kubernetes.io/change-cause": text}
     script = 'printf "%s\\n" "$1"; printf %s "$1" >/dev/termination-log; '
     talker = {"name": "main", "image": IMAGE, "env": [{"name": "TEXT", "value": text}]}
     pods = {

@@ -18,7 +18,7 @@ pub use template::{Piece, Template};
 use crate::ownership::{CLAIMED_AT, SHARE_WITH};
 use crate::pattern::Pattern;
 use crate::rule::{Cors, ProxyOptions};
-use reader::{NGINX, Parsed, Reader, SKIFF, boolean, list, number, one_of, quoted, token};
+use reader::{NGINX, Parsed, Reader, boolean, list, number, one_of, quoted, token};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -227,9 +227,10 @@ fn size(text: &str) -> Parsed<u64> {
 fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOptions {
     let defaults = ProxyOptions::default();
     let [timeout, old_timeout] =
-        ["response", "answer"].map(|name| reader.key(&format!("{SKIFF}{name}-timeout-seconds"), seconds));
+        ["ingress.skiff.dev/response-timeout-seconds", "ingress.skiff.dev/answer-timeout-seconds"]
+            .map(|key| reader.key(key, seconds));
     let [mib, old_mib] =
-        ["max-body-size-mib", "body-mib-max"].map(|name| reader.key(&format!("{SKIFF}{name}"), positive));
+        ["ingress.skiff.dev/max-body-size-mib", "ingress.skiff.dev/body-mib-max"].map(|key| reader.key(key, positive));
     let bytes = reader.get("proxy-body-size", size);
     let to_https = reader.get("ssl-redirect", boolean);
     // One timer covers a stalled upload and the wait for the response.
@@ -237,7 +238,7 @@ fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOption
     let answer_timeout = timeout.or(old_timeout).or(read_timeout).unwrap_or(send_timeout);
 
     ProxyOptions {
-        to_https: reader.key(&format!("{SKIFF}ssl-redirect"), boolean).or(to_https).unwrap_or(true),
+        to_https: reader.key("ingress.skiff.dev/ssl-redirect", boolean).or(to_https).unwrap_or(true),
         body_bytes_max: mib.or(old_mib).map(|mib| mib.saturating_mul(1 << 20)).or(bytes).unwrap_or(u64::MAX),
         answer_timeout,
         hold_timeout: reader.key(HOLD_TIMEOUT, hold_timeout).unwrap_or(defaults.hold_timeout.min(answer_timeout)),

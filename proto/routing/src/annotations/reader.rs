@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
 /// ingress-nginx's prefix before its version 0.9, which charts still write.
 const LEGACY: &str = "ingress.kubernetes.io/";
-pub const SKIFF: &str = "ingress.skiff.dev/";
+const SKIFF: &str = "ingress.skiff.dev/";
 
 /// A value, or the reason that the text is invalid.
 pub type Parsed<T> = Result<T, String>;

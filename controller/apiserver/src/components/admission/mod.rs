@@ -9,6 +9,7 @@ mod chain;
 mod classes;
 mod escalation;
 pub mod host_claims;
+pub mod key_writers;
 mod limits;
 mod namespace;
 mod networking;
@@ -24,7 +25,7 @@ pub mod policy_cache;
 pub mod quota;
 mod request;
 mod resize;
-pub mod state_annotations;
+pub mod rollback_report;
 mod subject;
 mod webhook;
 pub mod webhook_cache;
@@ -78,7 +79,9 @@ impl Admission<'_> {
             webhook::mutate(self, object, &mut rounds).await?;
         }
 
-        state_annotations::protect(self, object);
+        let kind = self.call.kind.clone();
+        key_writers::enforce(self, &kind, object).await?;
+        rollback_report::end_on_deploy(self, object);
         Ok(())
     }
 

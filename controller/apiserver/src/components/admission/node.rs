@@ -9,7 +9,6 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
-use skiff_types::keys::NODE_KEY_HASH;
 use skiff_types::meta;
 use skiff_types::node_labels::is_restricted;
 use std::collections::BTreeSet;
@@ -96,10 +95,6 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
     };
     match operation {
         Operation::Delete => Some(format!("node {node:?} is not allowed to delete itself")),
-        // The hash proves ownership of the name, so a stolen certificate must not be able to change it.
-        _ if meta::annotation(new, NODE_KEY_HASH) != meta::annotation(old, NODE_KEY_HASH) => {
-            Some(format!("node {node:?} is not allowed to modify the annotation {NODE_KEY_HASH}"))
-        }
         _ if differs(&["spec", "configSource"]) => Some(format!("node {node:?} is not allowed to set configSource")),
         Operation::Create if !labels.is_empty() => {
             Some(format!("node {node:?} is not allowed to set the following labels: {labels}"))
@@ -391,14 +386,6 @@ mod tests {
             label_denied,
         );
         check(Operation::Update, "n1", plain(), plain(), "");
-
-        let claimed = |hash: &str| json!({"metadata": {"name": "n1", "annotations": {NODE_KEY_HASH: hash}}});
-        let key_hash_denied = "node \"n1\" is not allowed to modify the annotation skiff.dev/node-key-hash";
-        check(Operation::Update, "n1", claimed("a"), claimed("a"), "");
-        check(Operation::Update, "n1", claimed("b"), claimed("a"), key_hash_denied);
-        check(Operation::Update, "n1", plain(), claimed("a"), key_hash_denied);
-        check(Operation::Update, "n1", claimed("a"), plain(), key_hash_denied);
-        check(Operation::Create, "n1", claimed("a"), Value::Null, key_hash_denied);
         check(Operation::Delete, "n1", Value::Null, plain(), "node \"n1\" is not allowed to delete itself");
     }
 

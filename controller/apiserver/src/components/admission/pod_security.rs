@@ -6,7 +6,7 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::admission::pod_security::{SecurityPolicy, Violation};
 use skiff_api::status::Status;
-use skiff_json::Value;
+use skiff_json::{Value, json};
 use skiff_types::meta;
 
 /// Maximum number of pods checked when a namespace's level is raised, as upstream.
@@ -58,6 +58,16 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         admission.call.warn(format!("would violate {}", warn_policy.describe(&violations)));
     }
     Ok(())
+}
+
+/// Whether the request's namespace admits pods on the host's network.
+pub async fn allows_host_network(admission: &Admission<'_>) -> Result<bool, Status> {
+    let key = keys::object_of("", "namespaces", "", admission.call.namespace());
+    let namespace = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
+
+    let pod = json!({"spec": {"hostNetwork": true}});
+    Ok(namespace
+        .is_some_and(|namespace| SecurityPolicy::of(&namespace.decode(), "enforce").violations(&pod).is_empty()))
 }
 
 /// Whether an update changes what a pod runs, or its profiles. Other updates pass, so that a pod from before the policy

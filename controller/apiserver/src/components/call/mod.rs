@@ -66,6 +66,11 @@ impl Call {
         self.info.path_name()
     }
 
+    /// Whether the call comes from this server's own code. Only a request from the network has a path.
+    pub fn is_in_process(&self) -> bool {
+        self.info.path.is_empty()
+    }
+
     pub fn warn(&mut self, text: impl Into<String>) {
         let text = text.into();
         if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&text) {

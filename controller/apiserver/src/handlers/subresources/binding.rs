@@ -1,6 +1,6 @@
 //! The `binding` subresource, with which the scheduler assigns a pod to a node once.
 
-use crate::components::admission::{Admission, Operation};
+use crate::components::admission::{Admission, Operation, key_writers};
 use crate::components::call::Call;
 use crate::components::call::decode;
 use crate::components::call::options;
@@ -52,7 +52,9 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
             return Err(Status::not_found("", "pods", &name));
         };
         let old = current.decode();
-        let new = bind_pod(&old, &binding, &target, state.now())?;
+        let mut new = bind_pod(&old, &binding, &target, state.now())?;
+        let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(&old) };
+        key_writers::enforce(&mut admission, &pods, &mut new).await?;
 
         if call.dry_run() {
             return Ok(Reply::success(Status::success(201)));

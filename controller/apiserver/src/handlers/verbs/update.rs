@@ -6,7 +6,7 @@
 use super::allocation;
 use super::commit::{Committed, Write, commit};
 use super::{create, delete};
-use crate::components::admission::{Admission, Operation, host_claims, quota, state_annotations};
+use crate::components::admission::{Admission, Operation, host_claims, quota, rollback_report};
 use crate::components::call::decode;
 use crate::components::call::metadata;
 use crate::components::call::options;
@@ -233,7 +233,7 @@ async fn attempt_change(
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.mutate(&mut new).await?;
     let errors = prepare(&kind, &subresource, &mut new, old);
-    state_annotations::outdate_rollback_status(&kind, &mut new, old);
+    rollback_report::outdate_rollback_status(&kind, &mut new, old);
     super::validation::finish(state, call, &mut new, Some(old), errors).await?;
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
