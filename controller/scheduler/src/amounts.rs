@@ -33,11 +33,15 @@ impl Amounts {
         amounts
     }
 
+    fn position(&self, name: &str) -> Result<usize, usize> {
+        self.extended.binary_search_by(|(resource, _)| (**resource).cmp(name))
+    }
+
     fn slot(&mut self, name: &str) -> &mut i64 {
         if let Some(index) = FIRST.iter().position(|resource| *resource == name) {
             return &mut self.first[index];
         }
-        let index = match self.extended.binary_search_by(|(resource, _)| (**resource).cmp(name)) {
+        let index = match self.position(name) {
             Ok(index) => index,
             Err(index) => {
                 self.extended.insert(index, (name.into(), 0));
@@ -48,14 +52,20 @@ impl Amounts {
     }
 
     pub fn set(&mut self, name: &str, amount: i64) {
+        if amount == self.get(name) {
+            return;
+        }
+
         *self.slot(name) = amount;
-        self.extended.retain(|(_, amount)| *amount != 0);
+        if amount == 0 {
+            self.extended.retain(|(_, amount)| *amount != 0);
+        }
     }
 
     pub fn get(&self, name: &str) -> i64 {
         match FIRST.iter().position(|resource| *resource == name) {
             Some(index) => self.first[index],
-            None => self.extended.iter().find(|(resource, _)| **resource == *name).map_or(0, |(_, amount)| *amount),
+            None => self.position(name).map_or(0, |index| self.extended[index].1),
         }
     }
 
@@ -92,9 +102,10 @@ impl Amounts {
             let requests = container(init_container);
             if init_container.restart_policy.as_deref() == Some("Always") {
                 sidecars.add(&requests);
-                peak.max(&sidecars);
             } else {
-                let mut concurrent = sidecars.clone();
+                // The sum covers the resources that only sidecars have.
+                let shared = requests.extended.iter().map(|(name, _)| (name.clone(), sidecars.get(name))).collect();
+                let mut concurrent = Amounts { first: sidecars.first, extended: shared };
                 concurrent.add(&requests);
                 peak.max(&concurrent);
             }

@@ -2,9 +2,10 @@
 //! and controllers share.
 
 use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressTLS};
 use skiff_json::{Value, json};
 use skiff_types::read::Decode as _;
+use std::collections::BTreeMap;
 
 /// The IngressClass of a new cluster.
 pub const CLASS: &str = "skiff";
@@ -68,6 +69,29 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
 pub fn secrets(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
     tls.filter_map(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty())
+}
+
+/// The `tls` entries of an Ingress, by host. Source: Kubernetes documentation, "Ingress", "TLS".
+pub struct TlsEntries<'i>(BTreeMap<String, &'i IngressTLS>);
+
+impl<'i> TlsEntries<'i> {
+    pub fn of(ingress: &'i Ingress) -> TlsEntries<'i> {
+        let mut entries = BTreeMap::new();
+        for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+            let hosts = tls.hosts.as_deref().unwrap_or_default();
+            let names = hosts.iter().map(|host| host.strip_prefix('*').unwrap_or(host).to_ascii_lowercase());
+            for name in names.chain(hosts.is_empty().then(String::new)) {
+                entries.entry(name).or_insert(tls);
+            }
+        }
+        TlsEntries(entries)
+    }
+
+    /// The first entry that names the host, or else its wildcard, or else no host.
+    pub fn for_host(&self, host: &str) -> Option<&'i IngressTLS> {
+        let domain = host.find('.').map_or("", |dot| &host[dot..]);
+        [host, domain, ""].into_iter().find_map(|name| self.0.get(name).copied())
+    }
 }
 
 fn has_label(node: &Node, label: &str) -> bool {

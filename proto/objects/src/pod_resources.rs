@@ -23,10 +23,11 @@ pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
         if meta::str_at(container, &["restartPolicy"]) == "Always" {
             add(&mut total, amounts_of(container));
             add(&mut sidecars, amounts_of(container));
-            merge_max(&mut largest, sidecars.clone());
         } else {
+            // The total already covers the resources that only sidecars have.
             let mut with_sidecars = amounts_of(container);
-            add(&mut with_sidecars, sidecars.clone());
+            let shared = with_sidecars.keys().filter_map(|name| Some((name.clone(), *sidecars.get(name)?))).collect();
+            add(&mut with_sidecars, shared);
             merge_max(&mut largest, with_sidecars);
         }
     }

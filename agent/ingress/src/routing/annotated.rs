@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub struct Annotated {
     pub behavior: Arc<Behavior>,
     /// The conditions for the action's backends after the first.
-    pub canaries: Vec<Canary>,
+    pub canaries: Vec<Arc<Canary>>,
     /// From `auth-url`: the Service that it names, and the TLS settings.
     pub auth_target: Option<Target>,
     pub auth_tls: Option<BackendTls>,
@@ -27,7 +27,7 @@ pub fn unverified(target: &Target) -> BackendTls {
 
 impl Annotated {
     /// `None` if requests need no extra work.
-    pub fn new(behavior: &Arc<Behavior>, canaries: Vec<Canary>) -> Option<Box<Annotated>> {
+    pub fn new(behavior: &Arc<Behavior>, canaries: Vec<Arc<Canary>>) -> Option<Box<Annotated>> {
         if **behavior == Behavior::default() && canaries.is_empty() {
             return None;
         }
@@ -61,7 +61,7 @@ impl Annotated {
 
         let mut searches = Vec::new();
         for (index, canary) in (1..).zip(&self.canaries) {
-            if let Canary { header: Some(name), header_value: None, header_pattern: Some(pattern), .. } = canary
+            if let Canary { header: Some(name), header_value: None, header_pattern: Some(pattern), .. } = &**canary
                 && let Some(value) = headers.get(name)
                 && is_ready(index)
             {

@@ -3,6 +3,7 @@
 //! A host is an exact name, a `*.` wildcard, or empty to match any host.
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressRule};
+use skiff_objects::ingress::TlsEntries;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The map key of a host. A wildcard's key starts with the dot, so it is a suffix of each matching name and lookups do
@@ -34,20 +35,11 @@ pub fn of(ingress: &Ingress) -> BTreeSet<String> {
 }
 
 /// The Ingress's own hosts that its `tls` section covers, with their Secrets. Other hosts are ignored, because they may
-/// belong to another namespace. Source: Kubernetes documentation, "Ingress", "TLS".
+/// belong to another namespace.
 pub fn with_tls(ingress: &Ingress) -> BTreeMap<String, Option<&str>> {
-    let mut secrets = BTreeMap::new();
-    for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
-        let hosts = tls.hosts.as_deref().unwrap_or_default();
-        // An entry without hosts applies to all of them.
-        let any_host = hosts.is_empty().then(String::new);
-        for host in hosts.iter().map(|host| key(host).to_ascii_lowercase()).chain(any_host) {
-            secrets.entry(host).or_insert(tls.secret_name.as_deref());
-        }
-    }
-
+    let entries = TlsEntries::of(ingress);
     let with_secret = |host: String| {
-        let secret = single_label_keys(&host).iter().find_map(|name| secrets.get(*name).copied())?;
+        let secret = entries.for_host(&host)?.secret_name.as_deref();
         Some((host, secret))
     };
     of(ingress).into_iter().filter_map(with_secret).collect()

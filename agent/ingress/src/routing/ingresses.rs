@@ -12,11 +12,12 @@ use crate::routing::denied::DeniedPath;
 use crate::routing::hosts::{self, key, single_label_keys};
 use crate::routing::site::{Fallbacks, HostRules, RouteRule, Site};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
-use skiff_routing::annotations::{Behavior, FULL_SPEC, Piece, Settings, Template, literal_path};
+use skiff_routing::annotations::{Behavior, Canary, FULL_SPEC, Piece, Settings, Template, literal_path};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
 use skiff_routing::restrictions::Scope;
 use skiff_routing::{Action, Match, Port, Target, WeightedBackend};
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ use std::sync::Arc;
 pub const CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// Certificates of one host. The first usable one is served.
 const SECRETS_MAX: usize = 8;
+/// Canaries of one path.
+const CANARIES_MAX: usize = 32;
 
 /// The granted claims to one host, merged.
 #[derive(Default)]
@@ -42,11 +45,16 @@ struct Source<'i> {
     paths: BTreeMap<String, Vec<&'i HTTPIngressPath>>,
     tls: BTreeMap<String, Option<&'i str>>,
     settings: Settings,
+    // Annotations can be long, so all rules share what is derived from them.
     behavior: Arc<Behavior>,
+    without_rewrite: Arc<Behavior>,
+    for_challenges: Arc<Behavior>,
+    root_redirect: OnceCell<Arc<RouteRule>>,
+    canary: Option<Arc<Canary>>,
 }
 
 /// The backends of canary Ingresses by namespace, host and path. A default backend has no path.
-type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Settings, &'s IngressBackend)>>;
+type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Source<'s>, &'s IngressBackend)>>;
 
 /// Restores the backends that servers hide from older agents. Hosts are never taken from the annotation, because an
 /// older server passes on whatever a user wrote there.
@@ -72,7 +80,10 @@ fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
         for (host, paths) in &source.paths {
             let backends = paths.iter().map(|path| (Some(path_text(path)), &path.backend));
             for (path, backend) in backends.chain(source.default_backend().map(|backend| (None, backend))) {
-                canaries.entry((source.namespace, host, path)).or_default().push((&source.settings, backend));
+                let of_path = canaries.entry((source.namespace, host, path)).or_default();
+                if of_path.len() < CANARIES_MAX {
+                    of_path.push((source, backend));
+                }
             }
         }
     }
@@ -153,6 +164,10 @@ impl<'i> Source<'i> {
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let settings = Settings::of(namespace, meta.annotations.as_ref());
 
+        let mut for_challenges = Behavior::default();
+        for_challenges.access.allowed.clone_from(&settings.behavior.access.allowed);
+        for_challenges.access.denied.clone_from(&settings.behavior.access.denied);
+
         Source {
             ingress,
             namespace,
@@ -160,6 +175,10 @@ impl<'i> Source<'i> {
             paths,
             tls: hosts::with_tls(ingress),
             behavior: Arc::new(settings.behavior.clone()),
+            without_rewrite: Arc::new(Behavior { rewrite: None, ..settings.behavior.clone() }),
+            for_challenges: Arc::new(for_challenges),
+            root_redirect: OnceCell::new(),
+            canary: settings.canary.clone().map(Arc::new),
             settings,
         }
     }
@@ -220,8 +239,9 @@ impl<'i> Source<'i> {
             self.rule(path, backend, canaries).map(|rule| Arc::new(RouteRule { is_guest, ..rule }))
         };
         paths.default = paths.default.take().or_else(|| rule(None, self.default_backend()?));
-        if let Some(root) = self.settings.app_root.clone().filter(|_| !is_guest) {
-            paths.add(self.redirect(Match { path: "/".into(), is_exact: true, ..Match::default() }, (302, root)));
+        if !is_guest && let Some(root) = &self.settings.app_root {
+            let when = Match { path: "/".into(), is_exact: true, ..Match::default() };
+            paths.add(self.root_redirect.get_or_init(|| self.redirect(when, (302, root.clone()))).clone());
         }
 
         for path in own_paths {
@@ -252,21 +272,19 @@ impl<'i> Source<'i> {
         &self,
         path: Option<&HTTPIngressPath>,
         backend: &IngressBackend,
-        canaries: &[(&Settings, &IngressBackend)],
+        canaries: &[(&Source<'_>, &IngressBackend)],
     ) -> Option<RouteRule> {
         let (path, path_type) = path.map_or(("", ""), |path| (path_text(path), path.path_type.as_str()));
-        let mut behavior = self.behavior.clone();
         // cert-manager can add its challenge to the Ingress itself, and the CA must reach that as it is.
         let is_token = |token: &str| token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         let is_challenge = path.strip_prefix(CHALLENGES).is_some_and(is_token);
-        if is_challenge {
-            let mut only_ranges = Behavior::default();
-            only_ranges.access.allowed.clone_from(&behavior.access.allowed);
-            only_ranges.access.denied.clone_from(&behavior.access.denied);
-            behavior = Arc::new(only_ranges);
-        } else if behavior.rewrite.is_some() && (path.is_empty() || !self.settings.rewrites(path)) {
-            Arc::make_mut(&mut behavior).rewrite = None;
-        }
+        let behavior = if is_challenge {
+            &self.for_challenges
+        } else if self.behavior.rewrite.is_some() && (path.is_empty() || !self.settings.rewrites(path)) {
+            &self.without_rewrite
+        } else {
+            &self.behavior
+        };
 
         let pattern = self.settings.pattern(path, path_type).filter(|_| !is_challenge && !path.is_empty());
         let pattern = pattern.transpose().ok()?;
@@ -276,7 +294,7 @@ impl<'i> Source<'i> {
             let tls = behavior.backend_tls.then(|| unverified(&target));
             Some(WeightedBackend { weight, target: Some(target), tls, ..WeightedBackend::default() })
         };
-        let canaries = canaries.iter().filter(|(canary, _)| self.settings.accepts_canary(canary));
+        let canaries = canaries.iter().filter(|(canary, _)| self.settings.accepts_canary(&canary.settings));
         let canaries = canaries.filter_map(|(canary, backend)| Some((canary.canary.clone()?, share(0, *backend)?)));
         let (canaries, mut shares): (Vec<_>, Vec<_>) = canaries.unzip();
         shares.insert(0, share(1, backend)?);
@@ -288,7 +306,7 @@ impl<'i> Source<'i> {
         if pattern.is_some() {
             rule.path = DeniedPath::of_regex(path).literal().into();
         }
-        Some(RouteRule { pattern, annotated: Annotated::new(&behavior, canaries), ..rule })
+        Some(RouteRule { pattern, annotated: Annotated::new(behavior, canaries), ..rule })
     }
 }
 

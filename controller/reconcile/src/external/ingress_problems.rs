@@ -155,7 +155,7 @@ fn canary(view: &View, key: &Key, ingress: &Ingress, settings: &Settings) -> Vec
 fn tls(key: &Key, ingress: &Ingress, reports: &[Report]) -> Vec<String> {
     let hosts = claims::hosts(ingress);
     let mut messages = Vec::new();
-    let is_under = |host: &str, wildcard: &str| host.find('.').map(|dot| &host[dot..]) == wildcard.strip_prefix('*');
+    let domains: BTreeSet<_> = hosts.iter().filter_map(|host| Some(&host[host.find('.')?..])).collect();
 
     for entry in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         match entry.secret_name.as_deref().filter(|name| !name.is_empty()) {
@@ -171,7 +171,7 @@ fn tls(key: &Key, ingress: &Ingress, reports: &[Report]) -> Vec<String> {
         }
 
         let is_used =
-            |name: &&String| hosts.iter().any(|host| host == name || (host.contains('.') && is_under(host, name)));
+            |name: &str| hosts.contains(name) || name.strip_prefix('*').is_some_and(|domain| domains.contains(domain));
         let unused = entry.hosts.iter().flatten().filter(|name| !is_used(name));
         messages.extend(
             unused.map(|name| format!("tls host {name:?} is not served over https; add a rule with that host")),

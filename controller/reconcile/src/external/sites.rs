@@ -7,12 +7,16 @@ use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use skiff_json::Value;
-use skiff_objects::ingress::{READY, is_pooled, ports};
-use skiff_routing::{Port, Target, covers};
+use skiff_objects::ingress::{READY, TlsEntries, is_pooled, ports};
+use skiff_routing::{Port, Target};
+use skiff_types::bug;
 use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+
+/// The sites of one namespace that are evaluated. The list has one more if there are further ones.
+pub const SITES_MAX: usize = 16_384;
 
 const DENYLIST: &str = "nginx.ingress.kubernetes.io/denylist-source-range";
 /// The condition of a Service whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback.
@@ -73,19 +77,42 @@ impl Obstacle {
     }
 }
 
+#[derive(Default)]
+struct Sites {
+    by_key: BTreeMap<Key, Site>,
+    counts: BTreeMap<String, usize>,
+}
+
+impl Sites {
+    /// `None` for a new site in a namespace that is over its limit.
+    fn entry(&mut self, key: Key) -> Option<&mut Site> {
+        if !self.by_key.contains_key(&key) {
+            let count = self.counts.entry(key.namespace.clone()).or_default();
+            if *count > SITES_MAX {
+                return None;
+            }
+            *count += 1;
+        }
+        Some(self.by_key.entry(key).or_default())
+    }
+}
+
 /// The sites by namespace and name. The name is a host, `*` for any host, `KIND/NAME` for a route without a
 /// host, or `service/NAME:PORT`.
 pub fn sites(view: &View) -> BTreeMap<Key, Site> {
     let grants = grants(view, gateway::ports(view));
-    let mut sites = BTreeMap::new();
+    let mut sites = Sites::default();
 
     add_ingresses(&mut sites, view, &grants);
     add_routes(&mut sites, view);
     for (key, service) in view.services.iter() {
         let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        sites.extend(ports.filter_map(|port| of_service_port(view, (key, service), port, &grants)));
+        for (name, site) in ports.filter_map(|port| of_service_port(view, (key, service), port, &grants)) {
+            let Some(entry) = sites.entry(name) else { break };
+            *entry = site;
+        }
     }
-    sites
+    sites.by_key
 }
 
 /// `HOST:PORT`, with brackets around an IPv6 address.
@@ -122,7 +149,7 @@ fn common_obstacle(view: &View) -> Option<String> {
     failures?.pop().map(|message| format!("no node can open the Ingress ports: {message}"))
 }
 
-fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'_>) {
+fn add_ingresses(sites: &mut Sites, view: &View, grants: &Grants<'_>) {
     let common = common_obstacle(view);
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let owners: BTreeMap<_, _> =
@@ -140,19 +167,26 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
             (false, _) => missing_class(view, ingress).map(|(_, message)| Obstacle::new(message)),
         };
 
-        for host in claims::hosts(ingress) {
-            let secrets = secrets_of(ingress, &key.namespace, host);
-            let ip = ingresses::status_addresses(ingress).into_iter().next().unwrap_or_else(|| any_node_address(view));
+        let ip = ingresses::status_addresses(ingress).into_iter().next().unwrap_or_else(|| any_node_address(view));
+        let is_closed = is_served && denies_all(ingress);
+        let tls = TlsEntries::of(ingress);
+
+        for (host, backends) in backends_by_host(ingress) {
+            let secret = tls.for_host(host).and_then(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty());
             let taken = owners.get(&(key, host)).map(|owner| Obstacle::of_owner("the host", owner));
 
             let name = Key::new(&key.namespace, if host.is_empty() { "*" } else { host });
-            let site = sites.entry(name.clone()).or_default();
-            site.secrets.extend(secrets);
-            site.backends.extend(backends_of(ingress, host).filter_map(|backend| target(&key.namespace, backend)));
+            let Some(site) = sites.entry(name.clone()) else { continue };
+            site.secrets.extend(secret.map(|name| Key::new(&key.namespace, name)));
+            if bug!("every_certificate_for_every_host") {
+                site.secrets
+                    .extend(skiff_objects::ingress::secrets(ingress).map(|name| Key::new(&key.namespace, name)));
+            }
+            site.backends.extend(backends.into_iter().filter_map(|backend| target(&key.namespace, backend)));
             site.resource = "ingresses".into();
             match taken.or_else(|| obstacle.clone()) {
                 Some(obstacle) => site.obstacle = Some(obstacle),
-                None if is_served && denies_all(ingress) => closed.push(name),
+                None if is_closed => closed.push(name),
                 None => site.has_open_rule = true,
             }
 
@@ -164,7 +198,7 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
 
     // Closing one path of a host is a choice.
     for name in closed {
-        if let Some(site) = sites.get_mut(&name).filter(|site| !site.has_open_rule) {
+        if let Some(site) = sites.by_key.get_mut(&name).filter(|site| !site.has_open_rule) {
             let message = "its Ingress denies every client, as `compose up` arranges for a middleware that it lacks";
             site.obstacle.get_or_insert(Obstacle::new(message));
         }
@@ -186,23 +220,19 @@ fn denies_all(ingress: &Ingress) -> bool {
     denied.is_some_and(|ranges| ranges.split(',').any(|range| range.trim() == "0.0.0.0/0"))
 }
 
-fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
-    let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-    let covering =
-        entries.filter(|tls| tls.hosts.as_ref().is_none_or(|hosts| hosts.iter().any(|pattern| covers(pattern, host))));
-    let names = covering.filter_map(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty());
-    names.map(|name| Key::new(namespace, name)).collect()
-}
+/// The backends of each host's rules, or else the default backend.
+fn backends_by_host(ingress: &Ingress) -> BTreeMap<&str, Vec<&IngressBackend>> {
+    let mut by_host: BTreeMap<_, _> = claims::hosts(ingress).into_iter().map(|host| (host, Vec::new())).collect();
+    for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
+        let backends = rule.http.iter().flat_map(|http| &http.paths).map(|path| &path.backend);
+        by_host.entry(rule.host.as_deref().unwrap_or_default()).or_default().extend(backends);
+    }
 
-/// The backends of a host's rules, or else the default backend.
-fn backends_of<'i>(ingress: &'i Ingress, host: &str) -> impl Iterator<Item = &'i IngressBackend> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let host_rules = rules.filter(|rule| rule.host.as_deref().unwrap_or_default() == host);
-    let backends: Vec<_> =
-        host_rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend).collect();
-
-    let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()).filter(|_| backends.is_empty());
-    backends.into_iter().chain(default)
+    let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
+    for backends in by_host.values_mut().filter(|backends| backends.is_empty()) {
+        backends.extend(default);
+    }
+    by_host
 }
 
 fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
@@ -215,7 +245,7 @@ fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
     Some(Target { namespace: namespace.into(), service: service.name.clone(), port })
 }
 
-fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
+fn add_routes(sites: &mut Sites, view: &View) {
     let (gateways, routes) = gateway::evaluate(view);
     let listeners: Vec<_> = gateways.iter().flat_map(gateway::Gateway::served).collect();
 
@@ -227,7 +257,7 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
         let Some(served) = route.served.as_ref().filter(|served| !served.attachments.is_empty()) else {
             let fault = route.parents.iter().find_map(|(_, verdict)| verdict.as_ref().err());
             let host = list_at(&route.object.json, &["spec", "hostnames"]).first().and_then(|host| host.as_str());
-            let site = sites.entry(Key::new(&identity.key.namespace, own_name)).or_default();
+            let Some(site) = sites.entry(Key::new(&identity.key.namespace, own_name)) else { continue };
             site.resource.clone_from(&identity.resource.plural);
             site.address = host.unwrap_or_default().into();
             site.obstacle = Some(Obstacle::new(
@@ -256,7 +286,7 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
                 listener.iter().flat_map(|listener| &listener.secrets).filter_map(|secret| secret.split_once('/'));
 
             let name = if host.is_empty() { &own_name } else { host };
-            let site = sites.entry(Key::new(&identity.key.namespace, name)).or_default();
+            let Some(site) = sites.entry(Key::new(&identity.key.namespace, name)) else { continue };
             site.backends.extend(shares().filter_map(|share| share.target.clone()));
             site.resource.clone_from(&identity.resource.plural);
             site.has_open_rule |= obstacle.is_none() && has_backend;
