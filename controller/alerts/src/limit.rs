@@ -19,9 +19,9 @@ struct Limit {
 fn limit_of(scope: &str) -> Limit {
     match scope {
         "" => Limit { burst: 20, refill: SignedDuration::from_mins(2), open_max: usize::MAX },
-        TENANTS => Limit { burst: 20, refill: SignedDuration::from_mins(10), open_max: 100 },
-        // With the resolved messages, one namespace stays below ntfy.sh's 250 messages a day.
-        _ => Limit { burst: 10, refill: SignedDuration::from_mins(20), open_max: 25 },
+        // An incident has up to three messages. So tenants send at most 204 of ntfy.sh's 250 messages a day.
+        TENANTS => Limit { burst: 20, refill: SignedDuration::from_mins(30), open_max: 100 },
+        _ => Limit { burst: 10, refill: SignedDuration::from_mins(40), open_max: 25 },
     }
 }
 

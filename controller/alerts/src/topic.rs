@@ -4,7 +4,7 @@
 //! faults: a disk that has been filling for days must not hide the loss of its machine. So incidents are about
 //! *topics*, each a subject with a family of kinds, such as `Machine a/availability`.
 
-use skiff_health::{Kind, Problem, Report, Severity, SiteState, Subject};
+use skiff_health::{Kind, Problem, Report, Severity, SiteState, Subject, SubjectKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Topic = String;
@@ -23,7 +23,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",
         Kind::StoreFull => "store",
         Kind::ImagesMissing => "images",
-        Kind::HostFault | Kind::IngressPortTaken => "host",
+        Kind::HostFault | Kind::IngressPortTaken | Kind::FirewallBypassed => "host",
         Kind::ClockSkew => "clock",
         Kind::SettingsDiffer => "settings",
         Kind::VirtualIpFailing => "virtual-ip",
@@ -97,6 +97,8 @@ pub struct Unsettled {
     unknown_subjects: BTreeSet<String>,
     /// The topics that are known although something else about their subject is not.
     observed: BTreeSet<Topic>,
+    /// The namespaces whose objects were not all evaluated. The empty name stands for every namespace.
+    incomplete: BTreeSet<String>,
 }
 
 impl Unsettled {
@@ -114,6 +116,8 @@ impl Unsettled {
         let faulty = faults.iter().flat_map(|fault| [fault.topic.clone(), fault.root.clone()]);
 
         let problems = report.problems.iter().filter(|problem| problem.severity == Severity::Unknown);
+        let incomplete = problems.clone().map(|problem| &problem.subject);
+        let incomplete = incomplete.filter(|subject| matches!(subject.kind, SubjectKind::Cluster | SubjectKind::Site));
         let sites = report.sites.iter().filter(|site| site.state == SiteState::Unknown);
         let unknown = problems.map(|problem| &problem.subject).chain(sites.map(|site| &site.subject));
 
@@ -121,6 +125,7 @@ impl Unsettled {
             topics: faulty.chain(starting).chain(short).collect(),
             unknown_subjects: unknown.map(Subject::to_string).collect(),
             observed: BTreeSet::new(),
+            incomplete: incomplete.map(|subject| subject.namespace.clone()).collect(),
         }
     }
 
@@ -128,6 +133,11 @@ impl Unsettled {
     pub fn trust_heartbeats<'p>(&mut self, announced: impl Iterator<Item = &'p Problem>) {
         let lost = announced.filter(|problem| problem.kind == Kind::MachineLost);
         self.observed.extend(lost.map(of));
+    }
+
+    /// Whether the report would list the faults of an incident with this scope.
+    pub fn is_observed(&self, scope: &str) -> bool {
+        scope.is_empty() || !(self.incomplete.contains("") || self.incomplete.contains(scope))
     }
 
     pub fn contains(&self, topic: &str) -> bool {

@@ -47,7 +47,8 @@ impl Tracker {
 
         let members: BTreeSet<_> =
             ledger.incidents.values().flat_map(|incident| incident.members.keys().cloned()).collect();
-        let healthy = members.iter().filter(|topic| can_end && !unsettled.contains(topic));
+        let observed = ledger.incidents.values().filter(|incident| can_end && unsettled.is_observed(&incident.scope));
+        let healthy = observed.flat_map(|incident| incident.members.keys()).filter(|topic| !unsettled.contains(topic));
         let lasted = |topic: &Topic| self.healthy.get(topic).map_or(Duration::ZERO, |lasted| *lasted + step);
         self.healthy = healthy.map(|topic| (topic.clone(), lasted(topic))).collect();
 

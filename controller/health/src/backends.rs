@@ -4,6 +4,7 @@ use crate::observations::Observations;
 use crate::policies::{Denial, Policies};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use skiff_reconcile::sites::Site;
 use skiff_routing::{Port, Target};
 use skiff_view::{Key, Pod};
 use std::collections::BTreeMap;
@@ -65,9 +66,12 @@ impl PortFault {
 
 pub(crate) type Backends<'o> = BTreeMap<&'o Target, Backend<'o>>;
 
-pub(crate) fn resolve<'o>(seen: &'o Observations, checks: &PortChecks<'_>) -> Backends<'o> {
-    let targets = seen.sites.values().flat_map(|site| &site.backends);
-    targets.map(|target| (target, backend(seen, target, checks))).collect()
+pub(crate) fn resolve<'o>(seen: &'o Observations, sites: &[(&Key, &'o Site)], checks: &PortChecks<'_>) -> Backends<'o> {
+    let mut backends = Backends::new();
+    for target in sites.iter().flat_map(|(_, site)| &site.backends) {
+        backends.entry(target).or_insert_with(|| backend(seen, target, checks));
+    }
+    backends
 }
 
 fn backend<'o>(seen: &'o Observations, target: &Target, checks: &PortChecks<'_>) -> Backend<'o> {

@@ -12,6 +12,7 @@ const TOGETHER: SignedDuration = SignedDuration::from_secs(30);
 pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
     let mut problems = findings.problems.clone();
     let subjects: BTreeSet<_> = findings.problems.iter().map(|problem| &problem.subject).collect();
+    let quorum = findings.problems.iter().find(|problem| problem.kind == Kind::QuorumLost);
 
     for problem in &mut problems {
         // Only storage names a cause that may have no problem. Backups name a reason that many volumes share.
@@ -19,7 +20,7 @@ pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
             problem.cause.take_if(|cause| !subjects.contains(cause));
         }
         if problem.cause.is_none() {
-            problem.cause = likely_cause(problem, findings).filter(|cause| *cause != problem.subject);
+            problem.cause = likely_cause(problem, quorum, findings).filter(|cause| *cause != problem.subject);
         }
     }
 
@@ -67,8 +68,7 @@ fn keep_cause(problem: &mut Problem, findings: &mut Findings<'_>) {
     findings.after.causes.insert(problem.subject.clone(), (cause, seen));
 }
 
-fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
-    let quorum = findings.problems.iter().find(|problem| problem.kind == Kind::QuorumLost);
+fn likely_cause(problem: &Problem, quorum: Option<&Problem>, findings: &Findings<'_>) -> Option<Subject> {
     let soon_after = problem.since.checked_add(TOGETHER).ok()?;
     let broken_machine = |name: &str| Some(Subject::machine(name)).filter(|machine| findings.is_broken(machine));
 

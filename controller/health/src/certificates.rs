@@ -16,7 +16,7 @@ const ISSUING: SignedDuration = SignedDuration::from_mins(5);
 const NOTICE_MAX: SignedDuration = SignedDuration::from_hours(21 * 24);
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(180 * 24);
 
-pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
+pub(crate) fn of_sites(seen: &Observations, findings: &mut Findings<'_>) {
     let orders = seen.server_reports().flat_map(|(_, health)| &health.failed_orders);
     let orders: BTreeMap<_, _> = orders.map(|order| (Key::new(&order.namespace, &order.secret), order)).collect();
 
@@ -39,7 +39,9 @@ pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
         }
         findings.add(problem);
     }
+}
 
+pub(crate) fn of_cluster(seen: &Observations, findings: &mut Findings<'_>) {
     if let Some(expiry) = seen.ca_expiry.filter(|expiry| expiry.duration_since(seen.now) < CA_NOTICE) {
         let subject = Subject::new(SubjectKind::Certificate, "", "cluster-ca");
         let summary = format!("the cluster's CA expires at {expiry:.0}");

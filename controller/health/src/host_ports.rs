@@ -1,13 +1,14 @@
 //! Lists the host ports of workloads as sites. Such a site belongs to the workload, so it outlasts each pod.
 
 use crate::backends::{Endpoint, PortChecks, PortFault};
+use crate::budget::Budget;
 use crate::observations::Observations;
 use crate::workloads::Group;
 use k8s_openapi::api::core::v1::ContainerPort;
 use skiff_health::{Subject, SubjectKind};
 use skiff_reconcile::sites::{Clients, Obstacle, Site, has_address, node_address, with_port};
 use skiff_view::Pod;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub(crate) struct HostSite<'r, 'o> {
@@ -40,6 +41,7 @@ pub(crate) fn sites<'r, 'o>(
     seen: &Observations,
     groups: &'r [Group<'o>],
     checks: &PortChecks<'_>,
+    budget: &mut Budget<'_>,
 ) -> Vec<HostSite<'r, 'o>> {
     let mut sites = Vec::new();
 
@@ -49,8 +51,23 @@ pub(crate) fn sites<'r, 'o>(
         let of_template = containers.flat_map(|container| container.ports.iter().flatten());
 
         let staying = group.pods.iter().copied().filter(|pod| !pod.is_finished() && !pod.is_deleting());
-        let ports: BTreeSet<_> = of_template.chain(staying.flat_map(declared_ports)).filter_map(HostPort::of).collect();
-        sites.extend(ports.into_iter().map(|port| site(seen, group, port, checks)));
+        let ports = of_template.chain(staying.flat_map(declared_ports)).filter_map(HostPort::of);
+        let mut targets: BTreeMap<_, Vec<(&Pod, i32)>> = ports.map(|port| (port, Vec::new())).collect();
+
+        for pod in group.pods.iter().filter(|pod| !pod.is_finished()) {
+            for declared in declared_ports(pod) {
+                if let Some(targets) = HostPort::of(declared).and_then(|port| targets.get_mut(&port)) {
+                    targets.push((pod, declared.container_port));
+                }
+            }
+        }
+
+        for (port, targets) in targets {
+            if budget.admit(&group.subject.namespace, targets.len(), targets.len()) {
+                let endpoints = targets.into_iter().map(|(pod, target)| endpoint(pod, port, target, checks));
+                sites.push(site(seen, group, port, endpoints.collect()));
+            }
+        }
     }
     sites
 }
@@ -65,11 +82,8 @@ fn site<'r, 'o>(
     seen: &Observations,
     group: &'r Group<'o>,
     port: HostPort<'_>,
-    checks: &PortChecks<'_>,
+    endpoints: Vec<Endpoint<'o>>,
 ) -> HostSite<'r, 'o> {
-    let pods = group.pods.iter().copied().filter(|pod| !pod.is_finished());
-    let endpoints: Vec<_> = pods.filter_map(|pod| endpoint(pod, port, checks)).collect();
-
     let suffix = if port.protocol == "TCP" { String::new() } else { format!("/{}", port.protocol.to_lowercase()) };
     let (name, address) = if let Some(ip) = port.ip {
         let address = with_port(&ip.to_string(), port.number);
@@ -103,14 +117,13 @@ fn site<'r, 'o>(
     }
 }
 
-fn endpoint<'o>(pod: &'o Pod, port: HostPort<'_>, checks: &PortChecks<'_>) -> Option<Endpoint<'o>> {
-    let target = declared_ports(pod).find(|declared| HostPort::of(declared).is_some_and(|other| other == port))?;
-    let mut endpoint = checks.endpoint(pod, port.protocol, target.container_port);
+fn endpoint<'o>(pod: &'o Pod, port: HostPort<'_>, target: i32, checks: &PortChecks<'_>) -> Endpoint<'o> {
+    let mut endpoint = checks.endpoint(pod, port.protocol, target);
 
     // The only client is the pod's own node, which no policy restricts.
     if port.ip.is_some_and(|ip| ip.is_loopback()) {
         endpoint.denial = None;
         endpoint.fault.take_if(|fault| pod.spec.host_network && matches!(fault, PortFault::LoopbackOnly(_)));
     }
-    Some(endpoint)
+    endpoint
 }

@@ -1,12 +1,14 @@
 //! Turns the observations of a cluster into its list of problems. [`evaluate`] is the only place that judges health:
 //! the commands, the dashboard, alerts and metrics show its result. It reads no clock and does no I/O.
 //!
-//! Machines are judged first, then what runs on them, so that each problem can name its cause.
+//! Machines are judged first, then what runs on them, so that each problem can name its cause. Tenants decide what
+//! the second part costs, so it is a function of its own, [`evaluate_tenants`], and the first never waits for it.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod backends;
 pub mod backups;
+mod budget;
 mod causes;
 mod certificates;
 mod clocks;
@@ -25,51 +27,62 @@ mod servers;
 mod sites;
 pub mod storage;
 pub mod tasks;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod workloads;
 
 pub use findings::Memory;
 pub use machines::SILENCE;
+pub use tenants::TenantHealth;
 
 use findings::Findings;
+use machines::Absent;
 use observations::Observations;
 use skiff_health::{Kind, Problem, Report, Severity, Subject, SubjectKind};
 
+/// Evaluates workloads and sites. It may take long, so [`evaluate`] can use an earlier result.
+pub fn evaluate_tenants(seen: &Observations, memory: &Memory) -> TenantHealth {
+    let mut findings = Findings::new(seen.now, memory);
+    let absent = evaluate_machines(seen, &mut Report::default(), &mut findings);
+
+    TenantHealth::evaluate(seen, &absent, findings)
+}
+
 /// Returns the verdict, and the memory for the next evaluation.
-pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
+pub fn evaluate(seen: &Observations, tenants: &TenantHealth, memory: &Memory) -> (Report, Memory) {
     let mut findings = Findings::new(seen.now, memory);
     let mut report =
         Report { server: seen.server.clone(), now: seen.now, has_quorum: seen.has_quorum(), ..Report::default() };
 
-    let absent = machines::evaluate(seen, &mut findings);
-    disks::evaluate(seen, &mut findings);
-    servers::evaluate(seen, &absent, &mut findings);
-    report.cut_off = paths::evaluate(seen, &absent, &mut findings);
-    network::evaluate(seen, &mut findings);
-    clocks::evaluate(seen, &mut findings);
-    for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
-        findings.add(problem.clone());
+    evaluate_machines(seen, &mut report, &mut findings);
+    certificates::of_cluster(seen, &mut findings);
+
+    tenants.add_to(&mut report, &mut findings);
+    if seen.are_tenants_outdated {
+        findings.add(tenants::outdated(seen));
     }
 
-    certificates::evaluate(seen, &mut findings);
-
-    let checks = backends::PortChecks::new(seen);
-    let backends = backends::resolve(seen, &checks);
-    let groups = workloads::groups(seen);
-    let host_sites = host_ports::sites(seen, &groups, &checks);
-    let pods = pods::PodRules::new(seen, &absent, &backends, host_sites.iter().flat_map(|site| &site.endpoints));
-    report.workloads = workloads::evaluate(seen, &pods, &groups, &mut findings);
-    let sites = sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups };
-    sites.evaluate(&host_sites, &mut report, &mut findings);
-
-    jobs::evaluate(seen, &mut findings);
     for problem in backup_problems(seen).into_iter().chain(task_problems(seen)) {
         findings.add(problem);
     }
 
     report.problems = causes::link(&mut findings);
     (report.with_verdict(), findings.after)
+}
+
+fn evaluate_machines<'o>(seen: &'o Observations, report: &mut Report, findings: &mut Findings<'_>) -> Absent<'o> {
+    let absent = machines::evaluate(seen, findings);
+    disks::evaluate(seen, findings);
+    servers::evaluate(seen, &absent, findings);
+    report.cut_off = paths::evaluate(seen, &absent, findings);
+    network::evaluate(seen, findings);
+    clocks::evaluate(seen, findings);
+    for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
+        findings.add(problem.clone());
+    }
+
+    absent
 }
 
 fn backup_problems(seen: &Observations) -> Vec<Problem> {

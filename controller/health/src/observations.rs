@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Observations {
     pub now: Timestamp,
     /// The name of the server that evaluates.
@@ -30,6 +30,8 @@ pub struct Observations {
     /// The validity of the certificate in each Secret of a site, or `None` if it has none. Unread Secrets are absent.
     pub certificates: BTreeMap<Key, Option<Range<Timestamp>>>,
     pub ca_expiry: Option<Timestamp>,
+    /// The server has no recent evaluation of workloads and sites.
+    pub are_tenants_outdated: bool,
 }
 
 /// The evaluating server's place in the cluster.

@@ -8,12 +8,15 @@ use skiff_objects::network_policy::trace::{self, Direction, Target, TraceEndpoin
 use skiff_objects::network_policy::{NetworkPolicy, Peer, Rule};
 use skiff_types::cidr::parse_network;
 use skiff_view::{Pod, View};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub(crate) struct Policies<'o> {
     view: &'o View,
     by_namespace: BTreeMap<&'o str, Vec<Policy<'o>>>,
+    /// The pods by UID, so that their labels and ports are copied once and not for each port.
+    traced: RefCell<BTreeMap<String, TraceEndpoint>>,
 }
 
 struct Policy<'o> {
@@ -43,23 +46,24 @@ impl<'o> Policies<'o> {
             let policy = Policy { name: &key.name, exact: &policy.compiled, widened };
             by_namespace.entry(key.namespace.as_str()).or_default().push(policy);
         }
-        Policies { view, by_namespace }
+        Policies { view, by_namespace, traced: RefCell::default() }
     }
 
     pub fn denial(&self, pod: &Pod, protocol: &str, port: u16) -> Option<Denial> {
         let in_namespace =
             self.by_namespace.get(pod.identity.key.namespace.as_str()).filter(|_| !pod.spec.host_network)?;
-        let to = endpoint_of(pod);
+        let mut traced = self.traced.borrow_mut();
+        let to = &*traced.entry(pod.identity.uid.clone()).or_insert_with(|| endpoint_of(pod));
         let target = Target { port, protocol: protocol.into() };
 
         let verdict_for = |ip| {
             let exact = in_namespace.iter().map(|policy| (policy.name, policy.exact));
-            trace::verdict(exact, Direction::Ingress, &TraceEndpoint { ip, pod: None }, &to, &target)
+            trace::verdict(exact, Direction::Ingress, &TraceEndpoint { ip, pod: None }, to, &target)
         };
         let Verdict::Denied(policies) = verdict_for(None) else { return None };
 
         let widened = in_namespace.iter().map(|policy| (policy.name, &policy.widened));
-        let for_any = trace::verdict(widened, Direction::Ingress, &TraceEndpoint::default(), &to, &target);
+        let for_any = trace::verdict(widened, Direction::Ingress, &TraceEndpoint::default(), to, &target);
         let admitted_nodes = matches!(for_any, Verdict::Allowed(..)).then(|| {
             let is_admitted = |ip| matches!(verdict_for(Some(ip)), Verdict::Allowed(..));
             let admitted = self.view.nodes.iter().filter(|(_, node)| source_addresses(node).any(is_admitted));

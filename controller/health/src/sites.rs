@@ -12,7 +12,8 @@ use skiff_health::{Kind, Problem, Report, Severity, Site, SiteState, Subject, Su
 use skiff_reconcile::sites::{Clients, Obstacle, Site as Spec};
 use skiff_routing::Target;
 use skiff_types::keys::PUBLISH_UNREADY;
-use std::collections::BTreeSet;
+use skiff_view::Key;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The verdict on one backend of a site.
 struct Verdict {
@@ -40,16 +41,17 @@ struct Pool<'r, 'o> {
     /// Such as `service/web`.
     reference: String,
     endpoints: &'r [Endpoint<'o>],
-    groups: Vec<&'r Group<'o>>,
+    groups: &'r [&'r Group<'o>],
     /// Whether pods get requests before they are Ready.
     includes_unready: bool,
 }
 
 pub(crate) struct SiteRules<'r, 'o> {
-    pub seen: &'o Observations,
-    pub pods: &'r PodRules<'o>,
-    pub backends: &'r Backends<'o>,
-    pub groups: &'r [Group<'o>],
+    seen: &'o Observations,
+    pods: &'r PodRules<'o>,
+    backends: &'r Backends<'o>,
+    /// The workloads that each Service selects, by its namespace and name.
+    selected: BTreeMap<(&'o str, &'o str), Vec<&'r Group<'o>>>,
 }
 
 /// What is known about one site while its backends are judged.
@@ -77,9 +79,31 @@ impl<'o> Progress<'o> {
     }
 }
 
-impl<'o> SiteRules<'_, 'o> {
-    pub fn evaluate(&self, host_sites: &[HostSite<'_, 'o>], report: &mut Report, findings: &mut Findings<'_>) {
-        for (key, spec) in self.seen.sites.iter().filter(|(key, _)| !self.seen.is_terminating(&key.namespace)) {
+impl<'r, 'o> SiteRules<'r, 'o> {
+    pub fn new(
+        seen: &'o Observations,
+        pods: &'r PodRules<'o>,
+        backends: &'r Backends<'o>,
+        groups: &'r [Group<'o>],
+    ) -> Self {
+        let mut selected = BTreeMap::new();
+        for (target, backend) in backends {
+            if let Backend::Pods { service, .. } = backend {
+                let key = (target.namespace.as_str(), target.service.as_str());
+                selected.entry(key).or_insert_with(|| selected_by(service, &target.namespace, groups));
+            }
+        }
+        SiteRules { seen, pods, backends, selected }
+    }
+
+    pub fn evaluate(
+        &self,
+        sites: &[(&Key, &Spec)],
+        host_sites: &[HostSite<'_, 'o>],
+        report: &mut Report,
+        findings: &mut Findings<'_>,
+    ) {
+        for (key, spec) in sites {
             let subject = Subject::new(SubjectKind::Site, &key.namespace, &key.name);
             let mut progress = Progress::new(&subject, spec, findings);
 
@@ -98,7 +122,7 @@ impl<'o> SiteRules<'_, 'o> {
                 namespace: &subject.namespace,
                 reference: group.reference(),
                 endpoints,
-                groups: vec![*group],
+                groups: &[*group],
                 includes_unready: true,
             };
             let verdict = self.evaluate_pool(&pool, &mut progress, findings).unwrap_or(Verdict::of(SiteState::Stopped));
@@ -213,7 +237,7 @@ impl<'o> SiteRules<'_, 'o> {
             namespace: &target.namespace,
             reference: format!("service/{}", target.service),
             endpoints,
-            groups: self.selected_by(service, &target.namespace).collect(),
+            groups: self.selected.get(&(target.namespace.as_str(), target.service.as_str())).map_or(&[], Vec::as_slice),
             includes_unready: publishes_unready(service),
         };
         let Some(verdict) = self.evaluate_pool(&pool, progress, findings) else {
@@ -348,14 +372,15 @@ impl<'o> SiteRules<'_, 'o> {
         let state = if is_closed { PodState::Idle { reason: reason.clone(), is_starting: false } } else { state };
         (state, Some(reason))
     }
+}
 
-    fn selected_by(&self, service: &Service, namespace: &str) -> impl Iterator<Item = &Group<'o>> {
-        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        self.groups.iter().filter(move |group| {
-            let has_label = |(name, value)| group.labels.is_some_and(|labels| labels.get(name) == Some(value));
-            group.subject.namespace == namespace && selector.into_iter().flatten().all(has_label)
-        })
-    }
+fn selected_by<'r, 'o>(service: &Service, namespace: &str, groups: &'r [Group<'o>]) -> Vec<&'r Group<'o>> {
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    let selected = groups.iter().filter(|group| {
+        let has_label = |(name, value)| group.labels.is_some_and(|labels| labels.get(name) == Some(value));
+        group.subject.namespace == namespace && selector.into_iter().flatten().all(has_label)
+    });
+    selected.collect()
 }
 
 fn publishes_unready(service: &Service) -> bool {

@@ -3,9 +3,10 @@
 mod paths;
 mod sites;
 mod storage;
+mod tenants;
 
 use crate::observations::{Contact, Node, Observations, Role, Server};
-use crate::{Memory, evaluate};
+use crate::{Memory, evaluate, evaluate_tenants};
 use jiff::{SignedDuration, Timestamp};
 use skiff_health::disk::{DiskFault, DiskHealth, Space};
 use skiff_health::observed::{
@@ -180,7 +181,8 @@ impl World {
 
     fn evaluate(&mut self) -> Report {
         self.seen.sites = Arc::new(skiff_reconcile::sites::sites(&self.seen.view));
-        let (report, memory) = evaluate(&self.seen, &self.memory);
+        let tenants = evaluate_tenants(&self.seen, &self.memory);
+        let (report, memory) = evaluate(&self.seen, &tenants, &self.memory);
         self.memory = memory;
         report
     }
@@ -296,7 +298,7 @@ fn a_server_that_hears_no_machine_says_that_it_may_be_cut_off() {
     });
     world.seen.role = Role::Leaderless(Duration::from_secs(18));
 
-    let (report, _) = evaluate(&world.seen, &world.memory);
+    let (report, _) = evaluate(&world.seen, &evaluate_tenants(&world.seen, &world.memory), &world.memory);
     assert_eq!(report.problems[0].summary, "server s1 has no quorum: it is cut off, or all other machines are down");
     assert!(report.problems[0].next_step.starts_with("run `skiff status` on another server"));
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/skiff/addresses";
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterAddresses {
     /// `host:port` of each server.
@@ -13,7 +13,7 @@ pub struct ClusterAddresses {
     pub virtual_ip: Option<VirtualIpStatus>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VirtualIpStatus {
     pub address: String,

@@ -1,10 +1,12 @@
-"""An administrator's commands treat what a tenant has written as input."""
+"""Servers, nodes and an administrator's commands treat what a tenant has written as input."""
 
 import json
+import re
+from pathlib import Path
 
 from backups.test_restore_live import in_namespace
 from deploys.test_compose_lifecycle import Project, service
-from harness.bench import Cluster, wait_until
+from harness.bench import Cluster, wait_until, web_pod
 from volumes.test_volumes import claim
 
 BACKUP = "/var/lib/backup.tar.gz"
@@ -50,3 +52,39 @@ def test_commands_do_not_act_for_a_tenant(bench):
         restored = s1.skiff("backup", "restore", BACKUP, *part, check=False)
         assert restored.returncode == 1 and "the backup has no" in restored.stderr, restored
     assert [item["metadata"]["name"] for item in cluster.get("/api/v1/persistentvolumes")["items"]] == [volume]
+
+
+def test_an_editors_objects_neither_exhaust_a_server_nor_hide_its_problems(bench):
+    cluster = Cluster(bench, agents=1, server_flags=["--backup-interval=0"])
+    cluster.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=baseline")
+    cluster.kubectl("create", "rolebinding", "edit", "--clusterrole=edit", "--user=editor")
+
+    def create(kind, spec, annotations=None, version="v1"):
+        metadata = {"name": "web", "annotations": annotations}
+        text = json.dumps({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
+        return cluster.kubectl("--as=editor", "create", "-o", "json", "-f", "-", input=text)
+
+    def peak_mib():
+        status = Path(f"/proc/{cluster['s1'].service_pid()}/status").read_text()
+        return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) >> 10
+
+    def has_series(kind):
+        return f'skiff_problem{{kind="{kind}"' in cluster.kubectl("get", "--raw", "/metrics").stdout
+
+    for kind, spec, key in [
+        ("Pod", web_pod(), "skiff.dev/original-images"),
+        ("Service", {"clusterIP": "None"}, "skiff.dev/host-network"),
+    ]:
+        created = create(kind, spec, {key: "true"})
+        assert f"{key} is ignored" in created.stderr and key not in created.stdout, created
+
+    before = peak_mib()
+    rules = [{"host": f"shop-{number}.test"} for number in range(2000)]
+    tls = [{"secretName": f"shop-{number}"} for number in range(2000)]
+    create("Ingress", {"ingressClassName": "missing", "rules": rules, "tls": tls}, version="networking.k8s.io/v1")
+    wait_until("the hosts are down", lambda: has_series("SiteDown"))
+
+    cluster.suspect_quickly(cluster["a1"])
+    cluster["a1"].power_off()
+    wait_until("the machine's loss is exported", lambda: has_series("MachineLost"))
+    assert peak_mib() - before < 150

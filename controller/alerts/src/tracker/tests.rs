@@ -290,6 +290,30 @@ fn a_tenant_that_fails_in_ever_new_ways_is_limited_alone() {
 }
 
 #[test]
+fn tenants_leave_some_of_a_receivers_250_daily_messages_to_the_cluster() {
+    let mut server = Server::new("s1");
+    for number in 0..24 * 60 / 5 {
+        let namespace = format!("n{}", number % 9);
+        server.run(200, &[workload(&namespace, number, Warning)]);
+        server.run(60, &[workload(&namespace, number, Critical)]);
+        server.run(40, &[]);
+    }
+
+    assert!((100..=204).contains(&server.sent.len()), "{} messages in a day", server.sent.len());
+}
+
+#[test]
+fn only_the_incidents_of_machines_end_while_workloads_are_not_evaluated() {
+    for subject in [Subject::cluster(), Subject::new(SubjectKind::Site, "shop", "(others)")] {
+        let mut server = Server::new("s1");
+        server.run(60, &[lost("a"), workload("shop", 1, Critical)]);
+
+        assert_eq!(server.run(600, &[problem(Kind::NotObserved, subject, Unknown)]), ["Resolved Machine a (1)"]);
+        assert_eq!(server.run(60, &[]), ["Resolved Deployment shop/w1 (1)"]);
+    }
+}
+
+#[test]
 fn any_flapping_sends_a_bounded_number_and_ends_with_the_truth() {
     for seed in 0..40 {
         let mut random = Random::new(seed);

@@ -310,7 +310,7 @@ fn a_route_to_another_namespace_names_none_of_its_pods() {
     let mut sites = (*world.seen.sites).clone();
     let (_, site) = sites.pop_first().unwrap();
     world.seen.sites = std::sync::Arc::new([(skiff_view::Key::new("front", "shop.example"), site)].into());
-    let (report, _) = crate::evaluate(&world.seen, &world.memory);
+    let (report, _) = crate::evaluate(&world.seen, &crate::evaluate_tenants(&world.seen, &world.memory), &world.memory);
 
     assert!(format!("{:?}", report.problems.last()).contains("web-1"), "{report:#?}");
     let for_tenant = report.limited_to(&Scope::Namespaces { names: ["front".into()].into(), with_machines: false });

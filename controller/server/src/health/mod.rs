@@ -2,52 +2,85 @@
 //! list needs neither a leader nor a quorum, and writes nothing. Only [`cut_off`] acts on it.
 
 mod api;
+mod background;
 mod certificates;
 pub mod cut_off;
+mod metric;
 mod observer;
 pub mod own;
 pub mod peers;
 
 pub use api::service;
+pub use metric::metrics;
 
 use crate::ServerState;
 use crate::state::health_inputs::PAUSE_MIN;
+use background::Background;
 use observer::Observer;
-use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::TaskResult;
 use skiff_health::observed::INTERVAL;
-use skiff_health_controller::{Memory, evaluate};
+use skiff_health_controller::observations::Observations;
+use skiff_health_controller::{Memory, TenantHealth, evaluate, evaluate_tenants};
+use skiff_reconcile::sites::{Site, sites};
+use skiff_view::Key;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// In a large cluster, evaluations take at most this share of the time.
+/// In a large cluster, evaluations on request take at most this share of the time.
 const PAUSE_PER_COST: u32 = 20;
-const SERIES_MAX: usize = 500;
+
+/// One evaluation of the tenants' objects.
+#[derive(Default)]
+struct Tenants {
+    health: TenantHealth,
+    sites: Arc<BTreeMap<Key, Site>>,
+    /// The revision of the view that the sites are from.
+    revision: u64,
+    cost: Duration,
+}
+
+impl Tenants {
+    fn next(&self, mut seen: Observations, memory: &Memory) -> Tenants {
+        let begun = Instant::now();
+        let revision = seen.view.revision;
+        seen.sites = if revision == self.revision { self.sites.clone() } else { Arc::new(sites(&seen.view)) };
+
+        let health = evaluate_tenants(&seen, memory);
+        Tenants { health, sites: seen.sites, revision, cost: begun.elapsed() }
+    }
+}
 
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
     let inputs = &server.health_inputs;
     let mut leadership = server.store.leadership();
     let mut is_ready = server.is_ready.subscribe();
     let mut observer = Observer::default();
-    let mut memory = Memory::default();
+    let mut memory = Arc::new(Memory::default());
+    let mut tenants = Background::<Tenants>::default();
 
     loop {
         let started = Instant::now();
-        let mut seen = observer.observe(&server).await;
-        let known_sites = observer.sites_at(seen.view.revision);
+        let mut seen = observer.observe(&server, &tenants.latest.sites).await;
 
+        let previous = tenants.latest.clone();
+        let start = || {
+            let seen = seen.clone();
+            let memory = memory.clone();
+            tokio::task::spawn_blocking(move || previous.next(seen, &memory))
+        };
+        tenants.refresh(start).await?;
+        seen.are_tenants_outdated = tenants.is_outdated() || tenants.latest.revision == 0;
+
+        let latest = tenants.latest.clone();
         let evaluation = tokio::task::spawn_blocking(move || {
             let begun = Instant::now();
-            seen.sites = known_sites.unwrap_or_else(|| Arc::new(skiff_reconcile::sites::sites(&seen.view)));
-            let (report, memory) = evaluate(&seen, &memory);
-            (report, memory, seen, begun.elapsed())
+            let (report, memory) = evaluate(&seen, &latest.health, &memory);
+            (report, memory, latest.cost + begun.elapsed())
         });
-        let (report, next_memory, seen, cost) = evaluation.await?;
-        memory = next_memory;
-        observer.keep_sites(seen.view.revision, seen.sites.clone());
-        // An old view would keep replaced objects in memory.
-        drop(seen);
+        let (report, next_memory, cost) = evaluation.await?;
+        memory = Arc::new(next_memory);
 
         server.health.send_replace(Some(Arc::new(report)));
         inputs.evaluated.send_replace(Some(started));
@@ -58,20 +91,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
             changed = leadership.changed() => changed?,
             changed = is_ready.changed() => changed?,
         }
-        let pause = (cost * PAUSE_PER_COST).clamp(PAUSE_MIN, 2 * INTERVAL);
+        let pause = (cost * PAUSE_PER_COST).clamp(PAUSE_MIN, INTERVAL);
         tokio::time::sleep(pause.saturating_sub(started.elapsed())).await;
     }
-}
-
-pub fn metrics(server: &ServerState) -> String {
-    let Some(report) = server.health.borrow().clone() else { return String::new() };
-
-    let series = report.problems.iter().take(SERIES_MAX).map(|problem| {
-        let kind = format!("{:?}", problem.kind);
-        let severity = format!("{:?}", problem.severity).to_lowercase();
-        let cause = problem.cause.as_ref().map(ToString::to_string).unwrap_or_default();
-        let subject = problem.subject.to_string();
-        (labels(&[("kind", &kind), ("subject", &subject), ("severity", &severity), ("cause", &cause)]), 1.0)
-    });
-    family("skiff_problem", "A problem that `skiff status` lists.", series)
 }

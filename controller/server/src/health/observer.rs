@@ -24,8 +24,6 @@ type Sites = Arc<BTreeMap<Key, Site>>;
 
 #[derive(Default)]
 pub struct Observer {
-    /// With the revision of the view that they are from.
-    sites: Option<(u64, Sites)>,
     certificates: Certificates,
     leaderless_since: Option<Instant>,
     /// The voters that are behind: their applied index, and since when they have had it.
@@ -33,21 +31,13 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub fn sites_at(&self, revision: u64) -> Option<Sites> {
-        self.sites.as_ref().filter(|(known, _)| *known == revision).map(|(_, sites)| sites.clone())
-    }
-
-    pub fn keep_sites(&mut self, revision: u64, sites: Sites) {
-        self.sites = Some((revision, sites));
-    }
-
     /// Leaves out the sites, which may take long to list. The certificates are those of the last evaluation's sites.
-    pub async fn observe(&mut self, server: &Arc<ServerState>) -> Observations {
+    pub async fn observe(&mut self, server: &Arc<ServerState>, last_sites: &Sites) -> Observations {
         let backups = tokio::time::timeout(BACKUPS_TIMEOUT, backup::cluster_status(server)).await;
         let backups = tasks::report(backups.context("no response").flatten().context("reading the state of backups"));
 
         let view = server.view.read();
-        let secrets = self.sites.iter().flat_map(|(_, sites)| sites.values()).flat_map(|site| &site.secrets).collect();
+        let secrets = last_sites.values().flat_map(|site| &site.secrets).collect();
         let certificates = self.certificates.of_secrets(server, &view, secrets).await;
 
         let own_health = own::health(server);
@@ -63,6 +53,7 @@ impl Observer {
             backups,
             certificates,
             ca_expiry: self.certificates.ca_expiry(server.cluster_ca.bundle()),
+            are_tenants_outdated: false,
         }
     }
 

@@ -1,0 +1,61 @@
+//! The part of an evaluation whose cost tenants decide: their certificates, workloads, sites and Jobs.
+
+use crate::budget::Budget;
+use crate::findings::Findings;
+use crate::machines::Absent;
+use crate::observations::Observations;
+use crate::{backends, certificates, host_ports, jobs, pods, sites, workloads};
+use skiff_health::{Kind, Problem, Report, Severity, Subject};
+use std::collections::BTreeSet;
+
+/// The result, which a server reuses while the next one takes long.
+#[derive(Debug, Default)]
+pub struct TenantHealth {
+    report: Report,
+    has_served: BTreeSet<Subject>,
+    started_pods: BTreeSet<String>,
+}
+
+impl TenantHealth {
+    /// `findings` has the problems of the machines, which are possible causes.
+    pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, mut findings: Findings<'_>) -> TenantHealth {
+        let mut report = Report::default();
+        findings.problems.clear();
+        certificates::of_sites(seen, &mut findings);
+
+        let mut budget = Budget::new(seen);
+        let admitted = budget.admit_sites();
+        let checks = backends::PortChecks::new(seen);
+        let backends = backends::resolve(seen, &admitted, &checks);
+        let groups = workloads::groups(seen);
+        let host_sites = host_ports::sites(seen, &groups, &checks, &mut budget);
+
+        let pods = pods::PodRules::new(seen, absent, &backends, host_sites.iter().flat_map(|site| &site.endpoints));
+        report.workloads = workloads::evaluate(seen, &pods, &groups, &mut findings);
+        let rules = sites::SiteRules::new(seen, &pods, &backends, &groups);
+        rules.evaluate(&admitted, &host_sites, &mut report, &mut findings);
+        jobs::evaluate(seen, &mut findings);
+
+        report.problems = findings.problems;
+        report.problems.extend(budget.problems());
+        TenantHealth { report, has_served: findings.after.has_served, started_pods: findings.after.started_pods }
+    }
+
+    pub(crate) fn add_to(&self, report: &mut Report, findings: &mut Findings<'_>) {
+        report.sites.clone_from(&self.report.sites);
+        report.workloads.clone_from(&self.report.workloads);
+        report.failing_pods.clone_from(&self.report.failing_pods);
+
+        findings.after.has_served.clone_from(&self.has_served);
+        findings.after.started_pods.clone_from(&self.started_pods);
+        for problem in &self.report.problems {
+            findings.add(problem.clone());
+        }
+    }
+}
+
+pub(crate) fn outdated(seen: &Observations) -> Problem {
+    let summary = format!("server {} is still evaluating workloads and sites, so their state is outdated", seen.server);
+    let next_step = "check that server's CPU load, and look for a namespace with very large or very many objects";
+    Problem::new(Kind::NotObserved, Subject::cluster(), Severity::Unknown, seen.now, summary, next_step)
+}
