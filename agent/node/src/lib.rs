@@ -44,4 +44,6 @@ mod tables;
 mod wiring;
 
 pub use flags::options::Options;
+pub use network::derived::DerivedNetworkState;
+pub use tables::Tables;
 pub use wiring::run;

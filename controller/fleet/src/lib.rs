@@ -39,7 +39,7 @@ pub use calls::{CallError, CallStream, Calls};
 pub use health::HealthReports;
 pub use heartbeats::{FailureDetector, HeartbeatStatus, Heartbeats};
 pub use indirect_probes::IndirectProbes;
-pub use interest::ObjectLoader;
+pub use interest::{Interest, ObjectLoader, UpdateContext};
 pub use node_api::{NodeApi, NodeApiError, Welcome};
 pub use publisher::Publisher;
 pub use renewals::Renewals;

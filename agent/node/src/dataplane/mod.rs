@@ -23,8 +23,7 @@ mod virtual_ip;
 
 pub use process::maybe_run;
 pub use quiesce::quiesce;
-#[cfg(test)]
-pub(super) use {protocol::Update, state::DataPlaneState};
+pub use {protocol::Update, state::DataPlaneState};
 
 use super::Options;
 use super::link::Link;
