@@ -463,7 +463,9 @@ class Sequence:
         """Skiff has Docker's lines, in their order."""
 
         def agree(name):
-            logs = self.both(lambda host: host.compose(self.project, "logs", "--no-log-prefix", name).stdout)
+            logs = self.both(
+                lambda host: host.compose(self.project, "logs", "--since=24h", "--no-log-prefix", name).stdout
+            )
             ours, theirs = (re.findall(rf"^{name}@\d+$", log, re.MULTILINE) for log in logs)
             return ours[len(ours) - len(theirs) :] == theirs and [ours, theirs]
 

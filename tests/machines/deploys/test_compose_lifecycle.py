@@ -297,7 +297,7 @@ def test_services_start_again_on_the_node_that_has_their_files(bench):
 
     def wait_for_starts(count):
         history = ["x" * start for start in range(1, count + 1) for _ in range(3)]
-        wait_until("all have started", lambda: project("logs", "--no-log-prefix").stdout.split() == history)
+        wait_until("all have started", lambda: project("logs", "--all", "--no-log-prefix").stdout.split() == history)
 
     cluster.kubectl("cordon", "a1")
     project("up")

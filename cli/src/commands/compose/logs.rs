@@ -1,14 +1,16 @@
 //! `skiff compose logs`: the merged logs of a project's present and replaced pods, with a prefix on each line.
 
 use super::containers::Container;
-use super::objects::Objects;
+use super::objects::{Objects, service};
 use crate::commands::shared::logs::{Format, TailScope, print_current, print_merged};
 use crate::commands::shared::{LineReader, print_bytes};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, dns_label};
+use skiff_json::Value;
 use skiff_logs::{Follow, Query, Source};
 use skiff_types::meta;
+use std::io::IsTerminal as _;
 
 /// Print the logs of the project's pods, with their earlier runs and replaced pods, in the order of time
 #[derive(clap::Args, Debug, Default)]
@@ -36,6 +38,9 @@ pub struct LogsArgs {
     /// Only the current run of each container, one after the other
     #[arg(long)]
     current: bool,
+    /// Include replaced pods in a pipe too; a terminal and --since always do
+    #[arg(long, conflicts_with = "current")]
+    all: bool,
     /// Accepted for compatibility
     #[arg(long, hide = true)]
     no_color: bool,
@@ -69,6 +74,15 @@ impl LogsArgs {
     }
 }
 
+/// Whether a pod is gone or terminating, and its service has another one among `pods`.
+fn is_replaced(pod: &Source, pods: &[Value]) -> bool {
+    let siblings =
+        || pods.iter().filter(|other| pod.labels.get(SERVICE_LABEL).is_some_and(|name| name == service(other)));
+    let is_terminating = siblings().any(|other| meta::uid(other) == pod.uid && meta::is_being_deleted(other));
+
+    (pod.is_gone || is_terminating) && siblings().any(|other| !meta::is_being_deleted(other))
+}
+
 pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
     let tail_lines = (args.tail != "all").then(|| args.tail.parse()).transpose();
     let query = Query {
@@ -79,10 +93,14 @@ pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
         follow: if args.follow { Follow::Always } else { Follow::No },
         ..Query::default()
     };
+
+    // A script that waits for a line must not find that of the pod before.
+    let shows_replaced = args.all || args.current || args.since.is_some() || std::io::stdout().is_terminal();
+    let successors = if shows_replaced { Vec::new() } else { objects.list(&["Pod"]).await? };
     let format = Format {
         prefix: &|pod, container| args.prefix(pod, container),
         // `run --rm` leaves nothing behind.
-        is_shown: &|pod| !(pod.is_gone && pod.labels.contains_key(ONE_OFF_LABEL)),
+        is_shown: &|pod| !(pod.is_gone && pod.labels.contains_key(ONE_OFF_LABEL) || is_replaced(pod, &successors)),
         timestamps: args.timestamps,
         until: args.until,
         tail_scope: TailScope::Container,
