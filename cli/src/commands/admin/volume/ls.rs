@@ -50,8 +50,14 @@ struct Row<'a> {
     /// Of a `local-path` volume, and of a replicated one that a pod has mounted.
     used_bytes: Option<u64>,
     last_backup: Option<Timestamp>,
+    #[serde(serialize_with = "size_or_zero")]
     size: Option<&'a str>,
     status: String,
+}
+
+/// Scripts add the sizes up. A folder or an unbound claim reserves nothing.
+fn size_or_zero<S: serde::Serializer>(size: &Option<&str>, output: S) -> Result<S::Ok, S::Error> {
+    output.serialize_str(size.unwrap_or("0Gi"))
 }
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
