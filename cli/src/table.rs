@@ -2,6 +2,9 @@
 
 use skiff_daemon::escape::Escape as _;
 
+/// One long cell, which a tenant may have written, must not be multiplied by the number of rows.
+const WIDTH_MAX: usize = 1000;
+
 /// The width and alignment of a column. A cell that is too wide is not cut; it shifts the rest of its row.
 #[derive(Clone, Copy, Debug)]
 pub enum Column {
@@ -68,7 +71,7 @@ impl Table {
         };
 
         let count = self.rows.iter().map(Vec::len).fold(self.columns.len(), usize::max);
-        (0..count).map(width).collect()
+        (0..count).map(|index| width(index).min(WIDTH_MAX)).collect()
     }
 
     /// The rows, without line breaks.

@@ -22,6 +22,7 @@ pub use auth::providers::CredentialProviders;
 pub use build::commit::ScratchDir;
 pub use build::from_files::ImageBuilder;
 pub use digest::Digest;
+pub use layer::guard::TarGuard;
 pub use layer::peers::{LayerOffer, Peers};
 pub use layer::unpack::{decompress, extract};
 pub use name::ImageName;

@@ -5,6 +5,9 @@ use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
+/// More than any watch event. A container can print a longer line, which is split.
+const LINE_BYTES_MAX: usize = 32 << 20;
+
 /// Reads a streaming body line by line.
 pub struct LineReader {
     body: Incoming,
@@ -18,12 +21,19 @@ impl LineReader {
 
     /// Returns the next line without its newline, or `None` at the end of the body.
     pub async fn next(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
+        let mut searched = 0;
         loop {
-            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line = self.buffer.split_to(end).freeze();
+            if let Some(end) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(searched + end).freeze();
                 self.buffer.advance(1);
                 return Ok(Some(line));
             }
+
+            searched = self.buffer.len();
+            if searched > LINE_BYTES_MAX {
+                return Ok(Some(self.buffer.split().freeze()));
+            }
+
             match self.body.frame().await {
                 Some(frame) => {
                     if let Ok(data) = frame.context("the connection to the server was lost")?.into_data() {

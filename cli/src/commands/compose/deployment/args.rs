@@ -68,7 +68,8 @@ impl ChangeArgs {
 
         if self.force_recreate {
             for name in if settings.services.is_empty() { &enabled } else { &settings.services } {
-                *settings.record.recreations.entry(dns_label(name)).or_default() += 1;
+                let count = settings.record.recreations.entry(dns_label(name)).or_default();
+                *count = count.wrapping_add(1);
             }
         }
 

@@ -41,8 +41,26 @@ pub fn treatment(wanted: &Value, live: Option<&Value>, workloads: &[&Value]) -> 
     }
 }
 
+/// It borrows its text, because any number of mounts can name one long path.
+#[derive(PartialEq)]
+enum DataPlace<'w> {
+    Claim(&'w str),
+    Folder { path: &'w str, node: &'w str },
+    Nfs { server: &'w str, path: &'w str },
+}
+
+impl std::fmt::Display for DataPlace<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            DataPlace::Claim(name) => write!(f, "the volume {name:.253}"),
+            DataPlace::Folder { path, node } => write!(f, "{path:.253} on {node}"),
+            DataPlace::Nfs { server, path } => write!(f, "{server:.253}:{path:.253}"),
+        }
+    }
+}
+
 /// Where the lasting data of a workload is, by container and mount point.
-fn data_places<'w>(workload: &'w Value, record: &Record) -> BTreeMap<(&'w str, &'w str), String> {
+fn data_places<'w>(workload: &'w Value, record: &Record) -> BTreeMap<(&'w str, &'w str), DataPlace<'w>> {
     let pod = template(workload);
     let is_code = |path: &str| record.is_code_folder(Path::new(path));
     let node = pod["spec"]["nodeSelector"][HOSTNAME].as_str().unwrap_or("its node");
@@ -54,11 +72,11 @@ fn data_places<'w>(workload: &'w Value, record: &Record) -> BTreeMap<(&'w str, &
             let Some(volume) = volumes.find(|volume| volume["name"] == mount["name"]) else { continue };
 
             let place = if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str() {
-                format!("the volume {claim}")
+                DataPlace::Claim(claim)
             } else if let Some(path) = volume["hostPath"]["path"].as_str().filter(|path| !is_code(path)) {
-                format!("{path} on {node}")
+                DataPlace::Folder { path, node }
             } else if let Some(server) = volume["nfs"]["server"].as_str() {
-                format!("{server}:{}", meta::str_at(volume, &["nfs", "path"]))
+                DataPlace::Nfs { server, path: meta::str_at(volume, &["nfs", "path"]) }
             } else {
                 continue;
             };
