@@ -4,7 +4,7 @@ use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
 use crate::{claims, code_folders, earlier, files};
-use skiff_folders::is_system_path;
+use skiff_folders::{COPIES, is_system_path};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
@@ -76,10 +76,25 @@ impl Request<'_> {
             },
         };
 
+        let bind = self.keep_in_copy(context, bind);
         context.result.record.binds.insert(self.key(&context.project.dir), bind.clone());
         context.result.bind_sources.push(self.source.to_owned());
         self.warn_of_volumes_below(context, &bind);
         Ok(Some(bind))
+    }
+
+    /// A restored copy has its own counterpart of each folder that is written, because the file may be its original's.
+    fn keep_in_copy(&self, context: &mut Context<'_>, bind: Bind) -> Bind {
+        let (Some(restraint), Place::Node(_)) = (&context.settings.restraint, &bind.place) else { return bind };
+        let own = restraint.own_path(&bind.source, self.is_written(context));
+        let Some(own) = own.filter(|own| *own != bind.source) else { return bind };
+
+        context.warn(format!(
+            "this project is a copy, so it mounts {} in place of {}",
+            own.display(),
+            self.source.display()
+        ));
+        Bind { source: own, ..bind }
     }
 
     fn record_mount_time(&self, context: &mut Context<'_>) {
@@ -140,6 +155,7 @@ impl Request<'_> {
 
         match &bind.place {
             Place::Copy => {}
+            Place::Node(_) if bind.source.starts_with(COPIES) => {}
             Place::Volume { claim, .. } => {
                 if !settings.claims.contains_key(claim) || context.result.record.unfilled.contains_key(claim) {
                     self.outermost_in(context, claim).fill_again(context, claim);

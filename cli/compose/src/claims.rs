@@ -25,6 +25,18 @@ pub fn add(context: &mut Context<'_>, name: &str, purpose: &str) -> Value {
     json!({"persistentVolumeClaim": {"claimName": name}})
 }
 
+/// The PVC of a named volume. If that name includes the project's, a restored copy has the PVC under its original's.
+pub fn restored_name(context: &Context<'_>, name: String) -> String {
+    let claims = &context.settings.claims;
+    if claims.contains_key(&name) {
+        return name;
+    }
+
+    let projects = context.settings.restraint.iter().flat_map(|restraint| &restraint.lineage.projects);
+    let mut former_names = projects.map(|project| name.replacen(&context.project.name, project, 1));
+    former_names.find(|former| claims.contains_key(former)).unwrap_or(name)
+}
+
 /// Whether a release without records created this PVC.
 pub fn predates_records(context: &Context<'_>, name: &str) -> bool {
     context.settings.claims.get(name).is_some_and(lacks_purpose)

@@ -84,8 +84,20 @@ pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
     Ok(pairs)
 }
 
+/// A restored copy builds under its own names, because its original would deploy whatever their common tag names.
+fn own_image(context: &Context<'_>, image: String) -> String {
+    let namespace = &context.settings.namespace;
+    let services = || context.project.document["services"].as_object().into_iter().flatten();
+    if context.settings.restraint.is_none() || services().any(|(name, _)| built_image(namespace, name) == image) {
+        return image;
+    }
+
+    let builder = services().find(|(_, service)| service["image"] == image.as_str() && !service["build"].is_null());
+    builder.map_or(image, |(name, _)| built_image(namespace, name))
+}
+
 fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let named = draft.fields.text("image")?;
+    let named = draft.fields.text("image")?.map(|image| own_image(context, image));
     let is_built = draft.fields.rest.contains_key("build");
     ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
     let image = named.unwrap_or_else(|| built_image(&context.settings.namespace, &draft.service.name));

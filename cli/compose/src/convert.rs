@@ -1,6 +1,7 @@
 //! Converts each selected service of a project.
 
 use crate::fields::Fields;
+use crate::inert::{Claim, Restraint, make_inert};
 use crate::load::Project;
 use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, dns_label, hash};
 use crate::output::{Context, Conversion, Draft, Settings};
@@ -10,7 +11,7 @@ use crate::{
     traefik, unsupported, volumes, volumes_from, workload,
 };
 use anyhow::ensure;
-use skiff_json::json;
+use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeMap;
 
@@ -22,12 +23,33 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     if !settings.services.is_empty() {
         copy_placement(project, settings, &mut conversion);
     }
+    if let Some(restraint) = &settings.restraint {
+        for service in &mut conversion.services {
+            conversion.warnings.extend(restrain(&mut service.objects, restraint));
+        }
+        if let Some(networks) = &mut conversion.named_networks {
+            networks.retain(|name| !restraint.withholds(&Claim::Network(dns_label(name))));
+        }
+        // A copy shares no volume with another project, whatever its name.
+        conversion.global_claims.retain(|name| settings.claims.contains_key(name));
+    }
 
     for object in conversion.services.iter_mut().flat_map(|service| &mut service.objects) {
         let digest = hash(addresses::without_implied(object).to_string());
         meta::set_annotation(object, HASH_ANNOTATION, &digest);
     }
     Ok(conversion)
+}
+
+/// Makes the objects of a restored copy inert, and returns the warnings.
+pub fn restrain(objects: &mut Vec<Value>, restraint: &Restraint) -> Vec<String> {
+    let mut lines = Vec::new();
+    objects.retain_mut(|object| {
+        let verdict = make_inert(object, restraint);
+        lines.extend(verdict.lines(object, &restraint.namespace));
+        !verdict.is_left_out
+    });
+    lines.iter().map(|line| format!("this project is a copy. {line}")).collect()
 }
 
 /// A pod's placement depends on all services that share its volumes, and must not change with the selection. An error

@@ -4,13 +4,17 @@
 //! pods would restart with the new content, and an earlier pod template could not bring the old content back.
 
 use crate::names::{dns_label, hash};
-use crate::output::Service;
+use crate::output::{Service, Settings};
 use crate::pins::containers;
+use sha2::{Digest as _, Sha256};
 use skiff_json::Value;
 use skiff_types::meta;
 
 /// On a later version of a copy: the name of its first version.
 const COPY_OF: &str = "compose.skiff.dev/copy-of";
+/// On a Secret: random text that enters every hash of it. Viewers can read those hashes in names, annotations and the
+/// history, and could otherwise test guesses of a password against them.
+const SALT: &str = "compose.skiff.dev/salt";
 /// As many as the earlier pod templates that a Deployment keeps.
 const OLD_VERSIONS_MAX: usize = 10;
 /// Where a volume or an `envFrom` entry names an object.
@@ -55,6 +59,27 @@ pub fn rename(copy: &mut Value, name: &str) {
     }
 }
 
+fn is_running(version: &Value, workloads: &[Value]) -> bool {
+    workloads.iter().any(|workload| is_used_by(version, &workload["spec"]["template"]))
+}
+
+/// Gives a Secret the salt of its live versions, or a new one. Content that an earlier release has deployed stays
+/// without one, because its hashes are known already, and new ones would replace its pods.
+pub(crate) fn add_salt(secret: &mut Value, settings: &Settings) {
+    let Some(seed) = settings.salt_seed else { return };
+    let mut versions: Vec<_> = settings.secrets.iter().filter(|other| is_version_of(other, secret)).collect();
+    versions.sort_by_key(|version| is_running(version, &settings.deployed));
+
+    let new = hex::encode(&Sha256::digest(format!("{seed} {}", meta::name(secret)))[..16]);
+    let salt = match versions.iter().rfind(|version| has_same_content(version, secret)) {
+        Some(same) => meta::annotation(same, SALT),
+        None => versions.iter().rev().find_map(|version| meta::annotation(version, SALT)).or(Some(&new)),
+    };
+    if let Some(salt) = salt {
+        meta::set_annotation(secret, SALT, salt);
+    }
+}
+
 /// The name of the live version with this content, or else an unused one. A version that runs comes first.
 fn choose_name(copy: &Value, live: &[Value]) -> String {
     let versions: Vec<_> = live.iter().filter(|other| is_version_of(other, copy)).collect();
@@ -62,14 +87,14 @@ fn choose_name(copy: &Value, live: &[Value]) -> String {
         return base_name(copy).to_owned();
     }
 
-    let is_running = |version: &Value| live.iter().any(|other| is_used_by(version, &other["spec"]["template"]));
     let equal = versions.iter().filter(|version| has_same_content(version, copy));
-    if let Some(version) = equal.max_by_key(|version| is_running(version)) {
+    if let Some(version) = equal.max_by_key(|version| is_running(version, live)) {
         return meta::name(version).to_owned();
     }
 
     // `restart` may have put other content under the name that this content would get.
-    let mut suffix = hash(format!("{}{}", copy["data"], copy["binaryData"]));
+    let salt = meta::annotation(copy, SALT).unwrap_or_default();
+    let mut suffix = hash(format!("{salt}{}{}", copy["data"], copy["binaryData"]));
     loop {
         let name = dns_label(&format!("{}-{}", base_name(copy), &suffix[..8]));
         if !versions.iter().any(|version| meta::name(version) == name) {

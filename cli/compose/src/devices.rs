@@ -10,7 +10,7 @@ use skiff_json::json;
 use std::path::Path;
 
 /// Devices that are the same on every node.
-const VIRTUAL: [&str; 7] =
+pub const VIRTUAL: [&str; 7] =
     ["/dev/net/tun", "/dev/fuse", "/dev/kmsg", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"];
 const FOLDERS: [&str; 8] = ["dri", "snd", "dvb", "usb", "input", "net", "dma_heap", "vfio"];
 const DISK_PREFIXES: [&str; 11] = ["sd", "sr", "vd", "xvd", "md", "dm-", "loop", "mmcblk", "nbd", "disk/", "mapper/"];

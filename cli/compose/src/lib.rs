@@ -10,6 +10,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod addresses;
+pub mod archive;
 mod binds;
 mod claims;
 mod code_folders;
@@ -22,6 +23,7 @@ mod earlier;
 mod fields;
 mod files;
 mod hosts;
+pub mod inert;
 mod kept_files;
 mod load;
 mod merge;
@@ -42,6 +44,7 @@ mod tags;
 mod traefik;
 mod unsupported;
 mod variables;
+pub mod version;
 mod volumes;
 mod volumes_from;
 mod workload;
@@ -49,12 +52,12 @@ mod workload;
 pub use claims::{holds_bind_mount, is_named_volume, lacks_purpose};
 pub use code_folders::is_unwritten;
 pub use container::literal;
-pub use convert::convert;
+pub use convert::{convert, restrain};
 pub use load::{Project, Source};
 pub use merge::absolute;
 pub use names::{
-    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL, PROJECT_LABEL,
-    RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, api_version, dns_label, hash,
+    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, HELPER_LABEL, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL, PARTS,
+    PROJECT_LABEL, RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, STOPPED, WORKLOADS, api_version, dns_label, hash,
 };
 pub use one_off::OneOff;
 pub use origin::{Origin, repository_id};

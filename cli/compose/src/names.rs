@@ -18,6 +18,14 @@ pub const LOOPBACK_ANNOTATION: &str = "compose.skiff.dev/loopback";
 /// Followed by a network's name, on the pods that are attached to it. The value is the project, or empty if the network
 /// has a name by which projects share it.
 pub const NETWORK_LABEL: &str = "network.compose.skiff.dev/";
+/// On the pods that a command runs to inspect an image or to fill a volume.
+pub const HELPER_LABEL: &str = "compose.skiff.dev/helper";
+/// A Deployment's annotation with the replicas to restore, and a node label that no node has, for a DaemonSet.
+pub const STOPPED: &str = "compose.skiff.dev/stopped";
+
+pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
+/// What a service has besides its workload.
+pub const PARTS: [&str; 5] = ["Ingress", "Service", "NetworkPolicy", "ConfigMap", "Secret"];
 
 const LABEL_MAX: usize = 63;
 

@@ -28,6 +28,10 @@ pub struct Origin {
 /// Identifies a folder of a Git repository, whichever protocol and credentials the URL of its remote has.
 pub fn repository_id(remote: &str, folder: &str) -> String {
     let remote = remote.trim_end_matches('/').trim_end_matches(".git").to_lowercase();
+    // Viewers can read the result, so it must not depend on a password or token.
+    let without_credentials = remote.strip_prefix("http").and_then(|url| url.rsplit_once('@'));
+    let remote = without_credentials.map_or(remote.as_str(), |(_, rest)| rest);
+
     let name: Vec<_> = remote.rsplit(['/', ':']).take(2).collect();
     hash(format!("{}\n{folder}", name.join("/")))
 }
@@ -116,6 +120,7 @@ mod tests {
             ("a /srv/shop/docker", "b /home/u/shop/docker", false, false),
             ("a /srv/shop", "b /home/u/shop", false, false),
             ("a /x/docker git@h:o/Shop.git", "a /y/docker https://u:secret@h/o/shop/", true, false),
+            ("a /x/docker https://u:one@h/shop", "a /y/docker https://u:two@h/shop", true, false),
             // A folder for each release.
             ("a /srv/releases/1", "a /srv/releases/2", true, false),
             ("a /srv/releases/alpha/docker", "a /srv/releases/beta/docker", true, false),

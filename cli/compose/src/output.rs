@@ -1,6 +1,7 @@
 //! The settings and the result of a conversion, and the state that its parts share.
 
 use crate::fields::Fields;
+use crate::inert::Restraint;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, api_version, selector};
 use crate::record::Record;
@@ -47,6 +48,12 @@ pub struct Settings {
     pub deployed: Vec<Value>,
     /// A random number for this deployment. Without one, the manifests are the same each time.
     pub nonce: Option<u32>,
+    /// A secret random number, from which new Secrets get their salts. Without one, they get none.
+    pub salt_seed: Option<u128>,
+    /// The project's Secrets in the cluster.
+    pub secrets: Vec<Value>,
+    /// Set if the project is a restored copy.
+    pub restraint: Option<Restraint>,
     /// When this deployment began.
     pub started_at: Option<SystemTime>,
     pub acme: Acme,

@@ -2,13 +2,18 @@
 //!
 //! Anyone who may edit the project's namespace can write the record, so no file that it names ever leaves this machine.
 
+use crate::inert::Claims;
 use crate::origin::Origin;
+use crate::version;
+use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+const KEY: &str = "record.json";
 /// More than the releases that a project keeps.
 const CODE_PATHS_MAX: usize = 16;
 
@@ -43,9 +48,44 @@ pub struct Record {
     /// The recent paths of each writable bind mount that has followed the project to a new folder, because it holds
     /// code. The key is that in `binds`.
     pub code_folders: BTreeMap<String, Vec<PathBuf>>,
+    /// The hosts, ports and shared networks that the project had before a `down`, which its copies must leave free.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_claims: Option<Claims>,
 }
 
 impl Record {
+    /// The name of its ConfigMap.
+    pub fn name(project: &str) -> String {
+        format!("compose.{project}")
+    }
+
+    /// The project whose record is in this object.
+    pub fn project_of(object: &Value) -> Option<&str> {
+        let is_record = meta::kind(object) == "ConfigMap" && object["data"][KEY].is_string();
+        if is_record { meta::name(object).strip_prefix("compose.") } else { None }
+    }
+
+    pub fn read(config_map: &Value) -> anyhow::Result<Record> {
+        let name = meta::name(config_map);
+        let text = meta::str_at(config_map, &["data", KEY]);
+        version::check_document(text).with_context(|| format!("reading configmap/{name}"))?;
+
+        let mut record: Record = skiff_json::from_str(text).with_context(|| {
+            format!("configmap/{name}, which records where the data is, is damaged; repair or restore it")
+        })?;
+        // The others are inspected again.
+        record.images.retain(|_, image| image.is_object());
+        Ok(record)
+    }
+
+    pub fn write(&self, config_map: &mut Value) -> anyhow::Result<()> {
+        let mut document = skiff_json::to_value(self)?;
+        document[version::KEY] = version::CURRENT.into();
+
+        config_map["data"][KEY] = skiff_json::to_string_pretty(&document)?.into();
+        Ok(())
+    }
+
     /// Notes that a writable bind mount passes from one path to another.
     pub(crate) fn add_code_folder(&mut self, key: String, old: &Path, new: &Path) {
         let paths = self.code_folders.entry(key).or_default();

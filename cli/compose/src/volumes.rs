@@ -8,15 +8,13 @@ use crate::output::{Context, Draft, Folder, HOSTNAME};
 use crate::record::Place;
 use crate::{claims, earlier, files, unsupported};
 use anyhow::{bail, ensure};
-use skiff_folders::is_system_path;
+use skiff_folders::{NODE_VOLUMES, is_system_path};
 use skiff_json::{Value, json};
 use skiff_types::compose::IMAGE_IDS;
 use skiff_types::keys::COPY_UP;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
 
-/// The folder of each node for the named volumes of global services.
-const NODE_VOLUMES: &str = "/var/lib/skiff-compose";
 /// Files that are often mounted without `:ro`, which would keep the pod from moving when its node is lost.
 const CLOCK_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
@@ -268,7 +266,7 @@ fn mount_named_volume(
 ) -> anyhow::Result<Option<Value>> {
     let external = volume.take("external").filter(|external| *external != false && *external != "false");
     let own_name = volume.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
-    let name = dns_label(own_name.as_deref().unwrap_or(key));
+    let name = claims::restored_name(context, dns_label(own_name.as_deref().unwrap_or(key)));
 
     let is_alike = |other: &&String| *other != key && dns_label(other) == dns_label(key);
     if let Some(other) = context.definitions["volumes"].keys().find(is_alike) {

@@ -4,7 +4,7 @@ use crate::container::pairs;
 use crate::fields::Fields;
 use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
-use crate::{colocation, hosts, kept_files, unsupported};
+use crate::{colocation, copies, hosts, kept_files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
@@ -216,6 +216,10 @@ fn annotations(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     }
     if let Some(count) = context.result.record.recreations.get(&draft.service.name) {
         draft.annotate_container(RECREATIONS, &count.to_string());
+    }
+
+    for secret in draft.service.objects.iter_mut().filter(|object| object["kind"] == "Secret") {
+        copies::add_salt(secret, context.settings);
     }
 
     // Programs read their files and variables when they start, so a change needs new pods.

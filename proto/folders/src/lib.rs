@@ -10,6 +10,6 @@ mod mounts;
 
 pub use folder::{Action, Folder, Request, Response, State, is_id, overlaps};
 pub use mounts::{
-    ContainerMount, Mount, NO_BACKUP, USED_FOLDERS, USED_PATHS, container_mounts, is_excluded, is_system_path,
-    may_hold_data, names_folder, service_of, written_by,
+    COPIES, ContainerMount, Mount, NO_BACKUP, NODE_VOLUMES, USED_FOLDERS, USED_PATHS, container_mounts, is_excluded,
+    is_system_path, may_hold_data, names_folder, service_of, written_by,
 };

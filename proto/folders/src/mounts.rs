@@ -17,6 +17,11 @@ pub const USED_FOLDERS: &str = "skiff.dev/used-folders";
 /// cannot derive its ID.
 pub const USED_PATHS: &str = "skiff.dev/used-folder-paths";
 
+/// The folder of each node for the named volumes of global services, by namespace.
+pub const NODE_VOLUMES: &str = "/var/lib/skiff-compose";
+/// The folder of each node for the folders of restored copies, by namespace.
+pub const COPIES: &str = "/var/lib/skiff-copies";
+
 /// Paths that every node has, and that hold no data of the service.
 const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr/bin /usr/lib /usr/share/zoneinfo \
     /etc/localtime /etc/timezone /etc/machine-id /etc/os-release /etc/passwd /etc/group /etc/ssl/certs";

@@ -10,7 +10,7 @@ use super::local_volumes::awaited_data;
 use crate::life::observed::AwaitedData;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skiff_folders::{Folder, State, is_id};
+use skiff_folders::{COPIES, Folder, State, is_id};
 use skiff_runtime::{durable, private};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -299,6 +299,11 @@ impl LocalFolders {
             false if self.is_own(folder)? && !has_data(&folder.path)? => target.join(STAGING),
             false => sibling(&target, STAGING),
         };
+
+        // The folders above the original may have been all that kept other users from its data.
+        if target.starts_with(COPIES) {
+            private::dir(Path::new(COPIES))?;
+        }
 
         DirBuilder::new().recursive(true).mode(0o755).create(staging.parent().unwrap_or(&staging))?;
         if staging.symlink_metadata().is_ok() {

@@ -9,6 +9,7 @@ mod live;
 mod restore;
 mod selection;
 mod source;
+mod unlisted;
 mod verify;
 
 pub use coverage::print_schedule;

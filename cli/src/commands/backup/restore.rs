@@ -6,7 +6,7 @@
 use super::data::Data;
 use super::selection::{Selection, volume_state};
 use super::source::{SourceArgs, TemporaryDir};
-use super::{coverage, folders, live};
+use super::{coverage, folders, live, unlisted};
 use crate::commands::service::data_location;
 use crate::missing_data;
 use crate::set_aside::{self, Move};
@@ -81,7 +81,9 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let _store_lock = store_lock.context("stop the server first, for example with `systemctl stop skiff-server`")?;
 
     let staging = TemporaryDir::create(data_dir)?;
-    let backup = args.source.extract(&staging.0, |entry| !args.volumes_only || entry.starts_with("volumes/")).await?;
+    let is_needed = |entry: &str| !args.volumes_only || entry.starts_with("volumes/") || entry == SNAPSHOT;
+    let mut backup = args.source.extract(&staging.0, is_needed).await?;
+    unlisted::add_folders(&mut backup, &staging.0, None)?;
 
     let step = args.source.progress.step("rebuilding the data directory");
     let exists =

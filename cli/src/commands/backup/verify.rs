@@ -1,8 +1,8 @@
 //! `skiff backup verify`: reads a whole backup and describes it.
 
-use super::coverage;
 use super::data::Data;
 use super::source::{SourceArgs, TemporaryDir};
+use super::{coverage, unlisted};
 use crate::commands::shared::JsonArgs;
 use anyhow::Context as _;
 use skiff_backup::{Backup, REPOSITORIES, SNAPSHOT, Snapshot, VolumeCopy};
@@ -18,7 +18,7 @@ pub struct VerifyArgs {
 
 pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
-    let backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
+    let mut backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
     let store = skiff_store::snapshot_status(&dir.0.join(SNAPSHOT))?;
     let has_images = verify_snapshots(&Data { source: &args.source, backup: &backup, dir: &dir.0 })?;
 
@@ -26,7 +26,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     json["revision"] = store.revision.into();
     json["keys"] = store.keys.into();
     args.output.print(&json, || describe(&backup, &store, has_images))?;
-    coverage::print_file(&backup, &args.source.file)
+    coverage::print_file(&backup, &args.source.file)?;
+    unlisted::add_folders(&mut backup, &dir.0, None)
 }
 
 /// Reads all data in repositories. Returns whether that includes the images.

@@ -1,5 +1,6 @@
 //! Runs the commands that a node provides for each container, which need no program in the image.
 
+use super::captured::Captured;
 use super::containers::Container;
 use super::objects::{Objects, REQUESTS_MAX};
 use crate::commands::kube::exec::session;
@@ -34,7 +35,7 @@ async fn run<T: DeserializeOwned>(objects: &Objects, container: &Container, comm
     let mut path = container.path(objects, "exec") + "&stdout=true&stderr=true";
     path.extend(command.command().iter().map(|word| format!("&command={}", encode(word))));
 
-    let mut output = Vec::new();
+    let mut output = Captured::default();
     let ended = tokio::time::timeout(TIMEOUT, session(&objects.api, &path, false, None, &mut output)).await;
     let status = ended.ok().context("the node does not respond; see `skiff status`")??;
     ensure!(
@@ -42,7 +43,7 @@ async fn run<T: DeserializeOwned>(objects: &Objects, container: &Container, comm
         "{}; if the node runs an earlier release, run `skiff upgrade`",
         meta::str_at(&status, &["message"])
     );
-    Ok(skiff_json::from_slice(&output)?)
+    Ok(skiff_json::from_slice(&output.0)?)
 }
 
 /// Fails with all of these errors, if there is any.

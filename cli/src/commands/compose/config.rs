@@ -79,6 +79,12 @@ pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> 
     for (claim, source) in &conversion.fills {
         eprintln!("warning: only `skiff compose up` copies {} to the volume {claim}", source.display());
     }
+    if conversion.objects().any(|object| object["kind"] == "Secret") {
+        eprintln!(
+            "warning: whoever may read these pods can test guesses of their Secrets against a hash; use long random \
+             passwords, or `skiff compose up`, which salts it"
+        );
+    }
     if conversion.services.iter().any(|service| !service.depends_on.is_empty()) {
         eprintln!("warning: manifests have no start order; only `skiff compose up` waits for depends_on");
     }

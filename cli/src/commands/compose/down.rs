@@ -8,6 +8,7 @@ use super::releases::Releases;
 use super::removal::{self, Fate, Purpose, Removal};
 use super::survey::Survey;
 use super::{helper, joins, record::StoredRecord};
+use skiff_compose::inert::claims_in;
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeMap;
@@ -62,6 +63,9 @@ pub async fn remove(objects: &Objects, project: &ProjectArgs, args: DownArgs) ->
 
     // For a project of an earlier release, only the workloads show where its data is.
     let mut stored = StoredRecord::load(objects, &live_workloads).await?;
+    if let Some(claims) = claims_in(workloads.iter().chain(&parts)) {
+        stored.record.former_claims.get_or_insert_default().merge(claims);
+    }
     stored.save(objects).await?;
     claims.retain(|claim| !args.keeps_named_volumes || Purpose::of(&stored.record, claim) == Purpose::Anonymous);
 

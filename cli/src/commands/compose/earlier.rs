@@ -2,6 +2,7 @@
 //!
 //! They are copied to the service's new volume. Replicas get no lasting volume, so they keep their pods until an edit.
 
+use super::captured::Captured;
 use super::containers::{self, Container, specs};
 use super::fill::{FALLBACK_IMAGE, IDLE, MOUNT_POINT, with_volume};
 use super::objects::{Objects, claims_of, if_permitted, is_workload, kind, service, template};
@@ -221,11 +222,11 @@ async fn reader_of(objects: &Objects, container: &Container) -> anyhow::Result<(
 
     // In a shared PID namespace, the first process is the pod's own.
     let first_pid = if container.pod["spec"]["shareProcessNamespace"] == true { "2" } else { "1" };
-    let mut root = Vec::new();
+    let mut root = Captured::default();
     exec::check(objects, &reader, &["sh", "-c", FIND_ROOT, first_pid], Box::new(io::empty()), &mut root)
         .await
         .context("Pod Security lets no other container read its files")?;
-    Ok((reader, String::from_utf8(root)?.trim_end().to_owned()))
+    Ok((reader, String::from_utf8(root.0)?.trim_end().to_owned()))
 }
 
 /// Starts an ephemeral container in the PID namespace of `target`.
@@ -264,9 +265,9 @@ async fn add_reader(objects: &Objects, target: &Container) -> anyhow::Result<Con
 
 /// An archive of a folder that did not change while it was read.
 async fn steady_archive(objects: &Objects, container: &Container, dir: &str) -> anyhow::Result<File> {
-    let mut usage = Vec::new();
+    let mut usage = Captured::default();
     exec::check(objects, container, &["du", "-sk", dir], Box::new(io::empty()), &mut usage).await?;
-    let used_kib: u64 = String::from_utf8_lossy(&usage).split('\t').next().unwrap_or_default().parse()?;
+    let used_kib: u64 = String::from_utf8_lossy(&usage.0).split('\t').next().unwrap_or_default().parse()?;
     let bytes_max = used_kib.saturating_mul(2 << 10).saturating_add(HOLES_BYTES_MAX);
 
     let mut previous = None;

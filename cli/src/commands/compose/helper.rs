@@ -11,7 +11,7 @@ use skiff_types::meta;
 use std::time::Duration;
 
 /// Its value is the project.
-const LABEL: &str = "compose.skiff.dev/helper";
+const LABEL: &str = skiff_compose::HELPER_LABEL;
 /// Allows for the pull of a large image.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Allows for the provisioning of a volume.

@@ -9,7 +9,7 @@ use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use skiff_compose::pins::DIGEST;
-use skiff_compose::{Build, Conversion, Image, Record, dns_label};
+use skiff_compose::{Build, Conversion, Image, Project, Record, Settings, dns_label};
 use skiff_json::{Value, json};
 use skiff_proto::fleet::ImageRecord;
 use skiff_runtime::image::ImageName;
@@ -104,11 +104,15 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn selected_builds(file: &Project, settings: &Settings) -> anyhow::Result<Vec<Build>> {
+    let images = skiff_compose::convert(file, settings)?.images.into_iter();
+    Ok(images.filter(|image| is_selected(&settings.services, image)).filter_map(|image| image.build).collect())
+}
+
 pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()> {
-    let conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
-    let selected = conversion.images.into_iter().filter(|image| is_selected(&args.services, image));
-    let builds: Vec<_> = selected.filter_map(|image| image.build).collect();
-    if builds.is_empty() {
+    let file = project.load()?;
+    let mut settings = project.settings(&file, &ConvertArgs::of(args.services.clone()));
+    if selected_builds(&file, &settings)?.is_empty() {
         return Ok(());
     }
 
@@ -116,9 +120,10 @@ pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()>
     let objects = &project.connect()?;
     if let Some(survey) = if_permitted(Survey::load(objects).await)? {
         project.ensure_is_deployed_project(objects, &survey).await?;
+        settings.restraint = survey.restraint;
     }
 
-    for mut build in builds {
+    for mut build in selected_builds(&file, &settings)? {
         build.flags.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
         for (is_set, flag) in [(args.no_cache, "--no-cache"), (args.pull, "--pull")] {
             if is_set && !build.flags.iter().any(|other| other == flag) {

@@ -3,6 +3,7 @@
 mod attached;
 mod author;
 mod built_in;
+mod captured;
 mod claims;
 mod config;
 mod containers;
@@ -19,6 +20,7 @@ mod in_place;
 mod joins;
 mod kill;
 mod lifecycle;
+pub(super) mod lineage;
 mod lock;
 mod logs;
 mod ls;
@@ -96,6 +98,13 @@ enum Command {
 }
 
 pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::Result<ExitCode> {
+    // The command itself reports a missing file, cluster or permission, if it needs that.
+    if !matches!(command, Command::Config(_) | Command::Convert(_) | Command::Ls(_) | Command::Version { .. })
+        && let Err(error) = project.follow_rename().await
+    {
+        tracing::debug!("cannot tell whether the project is a copy: {error:#}");
+    }
+
     match command {
         Command::Up(args) => {
             let objects = &project.connect()?;

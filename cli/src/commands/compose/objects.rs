@@ -14,9 +14,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
-/// What a service has besides its workload.
-pub const PARTS: [&str; 5] = ["Ingress", "Service", "NetworkPolicy", "ConfigMap", "Secret"];
+pub use skiff_compose::{PARTS, STOPPED, WORKLOADS};
+
 pub const CLAIM: &str = "PersistentVolumeClaim";
 /// How many requests are sent at once.
 pub const REQUESTS_MAX: usize = 8;
@@ -51,9 +50,6 @@ pub fn describe(object: &Value) -> String {
 pub fn is_workload(object: &Value) -> bool {
     WORKLOADS.contains(&kind(object))
 }
-
-/// A Deployment's annotation with the replicas to restore, and a node label that no node has, for a DaemonSet.
-pub const STOPPED: &str = "compose.skiff.dev/stopped";
 
 pub fn is_stopped(workload: &Value) -> bool {
     meta::annotation(workload, STOPPED).is_some()

@@ -8,7 +8,7 @@ use super::stale::{Fate, LiveObject, Scope};
 use super::survey::Survey;
 use super::update::{self, Comparison};
 use super::writers::{Conflict, Rival, Writer};
-use super::{ports, sites};
+use super::{lineage, ports, sites};
 use crate::commands::shared::Denial;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
@@ -190,8 +190,7 @@ impl Plan {
                     eprintln!("warning: {}", not_in_class(namespace, name, class).one_line());
                 }
                 Verdict::FindNamesake => {
-                    let others = objects.in_cluster(CLAIM, PROJECT_LABEL).await?;
-                    if let Some(other) = others.iter().find(|other| is_namesake(other, name)) {
+                    if let Some(other) = &find_namesake(objects, name).await? {
                         self.problems.push(format!(
                             "the volume {name} is the PVC {0} in the namespace {1}, so this project would get an empty \
                              one; to share it, give it `name: {0}` and pass -n {1}, or else remove its `name`",
@@ -258,6 +257,16 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+/// The PVC of another project that Docker would know as the volume `name`. That of a restored copy does not count.
+async fn find_namesake(objects: &Objects, name: &str) -> anyhow::Result<Option<Value>> {
+    for claim in objects.in_cluster(CLAIM, PROJECT_LABEL).await?.into_iter().filter(|claim| is_namesake(claim, name)) {
+        if if_permitted(lineage::of_namespace(&objects.api, meta::namespace(&claim)).await)?.flatten().is_none() {
+            return Ok(Some(claim));
+        }
+    }
+    Ok(None)
 }
 
 fn not_in_class(namespace: &str, name: &str, class: &str) -> String {

@@ -2,6 +2,7 @@
 
 use super::author;
 use super::containers::specs;
+use super::lineage;
 use super::objects::{Objects, WORKLOADS, template};
 use super::survey::Survey;
 use crate::commands::shared::KubeconfigArgs;
@@ -85,6 +86,18 @@ impl ProjectArgs {
 
     pub fn connect(&self) -> anyhow::Result<Objects> {
         self.connect_to(self.source()?.name()?)
+    }
+
+    /// Lets `-n COPY` select a restored project by its original's name too.
+    pub async fn follow_rename(&mut self) -> anyhow::Result<()> {
+        let Some(namespace) = &self.namespace else { return Ok(()) };
+        let objects = self.connect()?;
+
+        let lineage = lineage::of_namespace(&objects.api, namespace).await?;
+        if lineage.and_then(|lineage| lineage.renamed_project) == Some(objects.project) {
+            self.project_name = Some(namespace.clone());
+        }
+        Ok(())
     }
 
     pub fn connect_to(&self, project: String) -> anyhow::Result<Objects> {

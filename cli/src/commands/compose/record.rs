@@ -8,8 +8,6 @@ use skiff_types::keys::COPY_UP;
 use skiff_types::meta;
 use std::path::Path;
 
-const KEY: &str = "record.json";
-
 pub struct StoredRecord {
     pub record: Record,
     object: Value,
@@ -19,15 +17,13 @@ impl StoredRecord {
     /// Reads the record, or derives the first one from the project's live objects.
     pub async fn load(objects: &Objects, live: &[Value]) -> anyhow::Result<StoredRecord> {
         // It lacks the project's label, with which earlier releases would delete it.
-        let name = format!("compose.{}", objects.project);
+        let name = Record::name(&objects.project);
         let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         let Some(object) = objects.get(&new).await? else {
             return Ok(StoredRecord { record: adopt(live), object: new });
         };
 
-        let mut record: Record = skiff_json::from_str(meta::str_at(&object, &["data", KEY])).with_context(|| {
-            format!("configmap/{name}, which records where the data is, is damaged; repair or restore it")
-        })?;
+        let mut record = Record::read(&object)?;
         record.follow_mounts(&Vec::from_iter(live.iter().flat_map(host_paths)));
 
         Ok(StoredRecord { record, object })
@@ -35,16 +31,16 @@ impl StoredRecord {
 
     /// Fails if another command has changed the record since it was read.
     pub async fn save(&mut self, objects: &Objects) -> anyhow::Result<()> {
-        let text = skiff_json::to_string_pretty(&self.record)?;
-        if self.object["data"][KEY] == text.as_str() {
+        let mut object = self.object.clone();
+        self.record.write(&mut object)?;
+        if object == self.object {
             return Ok(());
         }
 
         objects.confirm_lock().await?;
-        self.object["data"][KEY] = text.into();
-        let saved = match meta::resource_version(&self.object) {
-            "" => objects.api.post(&objects.collection("ConfigMap"), &self.object).await,
-            _ => objects.api.put(&objects.path(&self.object), &self.object).await,
+        let saved = match meta::resource_version(&object) {
+            "" => objects.api.post(&objects.collection("ConfigMap"), &object).await,
+            _ => objects.api.put(&objects.path(&object), &object).await,
         };
         self.object =
             saved.context("saving the project's record; if another command was running, run this one again")?;

@@ -1,8 +1,10 @@
 //! Reads what a deployment has to know about the cluster and this machine.
 
+use super::lineage;
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, is_workload};
 use super::record::StoredRecord;
 use anyhow::ensure;
+use skiff_compose::inert::Restraint;
 use skiff_compose::{HOSTNAME, Place, Settings, copies, lacks_purpose};
 use skiff_json::{Value, json};
 use skiff_network::Cidr;
@@ -21,6 +23,8 @@ pub struct Survey {
     /// The node of each PVC that is bound to one. Empty unless a release without records created any.
     claim_nodes: BTreeMap<String, String>,
     pub stored: StoredRecord,
+    /// Set if the project is a restored copy.
+    pub restraint: Option<Restraint>,
     lacks_namespace: bool,
     /// Whether Pod Security lets the project use paths and ports of the nodes.
     pub allows_host_access: bool,
@@ -53,10 +57,11 @@ impl Survey {
     pub async fn load(objects: &Objects) -> anyhow::Result<Survey> {
         let kinds = [&WORKLOADS[..], &PARTS].concat();
         let claims_path = objects.collection(CLAIM);
-        let (live, claims, nodes, namespace) = tokio::try_join!(
+        let (live, claims, nodes, restraint, namespace) = tokio::try_join!(
             objects.list(&kinds),
             objects.items(CLAIM, &claims_path),
             objects.in_cluster("Node", ""),
+            lineage::restraint(objects),
             // A user with rights in one namespace may not read the namespace itself.
             async { if_permitted(objects.get(&namespace(objects)).await) },
         )?;
@@ -74,6 +79,7 @@ impl Survey {
             live,
             claims,
             nodes,
+            restraint,
         })
     }
 
@@ -135,6 +141,9 @@ impl Survey {
         settings.claim_nodes = self.claim_nodes.clone();
         settings.started_at = Some(std::time::SystemTime::now());
         settings.nonce = Some(rand::random());
+        settings.salt_seed = Some(rand::random());
+        settings.secrets = self.live.iter().filter(|object| object["kind"] == "Secret").cloned().collect();
+        settings.restraint = self.restraint.clone();
         settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
         if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {
             let node = self.nodes.iter().find(|node| meta::name(node) == name || hostname(node) == *name);

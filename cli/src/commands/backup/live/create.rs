@@ -4,6 +4,7 @@ use super::plan::Plan;
 use super::saved::{MERGE_PATCH, Saved, release_ports_and_addresses};
 use anyhow::{Context as _, ensure};
 use skiff_client::{Api, ApiError};
+use skiff_compose::PROJECT_LABEL;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeMap;
@@ -32,6 +33,13 @@ pub async fn create(api: &Api, saved: &Saved, mut object: Value) -> anyhow::Resu
     result.with_context(|| format!("creating the {saved}"))
 }
 
+/// Gives `skiff compose` the fields of an object, so that its next deployment removes those that the file lacks.
+async fn apply_for_compose(api: &Api, saved: &Saved) -> anyhow::Result<Value> {
+    let path = saved.path() + "?fieldManager=skiff-compose";
+    let applied = api.patch(&path, "application/apply-patch+yaml", &saved.to_create()).await;
+    applied.with_context(|| format!("creating the {saved}"))
+}
+
 /// Creates what is still missing after the namespace and the claims. One failure does not stop the others.
 pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
     let mut uids = plan.existing.clone();
@@ -40,6 +48,8 @@ pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
     for saved in &plan.missing {
         let found = if saved.is_claim() || saved.is_namespace_setup() {
             api.get(&saved.path()).await
+        } else if saved.is_renamed() && meta::label(&saved.object, PROJECT_LABEL).is_some() {
+            apply_for_compose(api, saved).await
         } else {
             create(api, saved, saved.to_create()).await
         };

@@ -1,11 +1,12 @@
 //! Restores the folders of Compose projects on the nodes of a running cluster.
 //!
-//! A folder returns to the path and the node that the backup has for it, because its pods name both.
+//! A folder returns to the path and the node that the backup has for it, because its pods name both. For a copy
+//! of a namespace, [`copy`](super::copy) has changed the path in both.
 
 use super::restore::{EXIT_MARGIN, Restore};
 use super::transfer::{self, is_up};
 use crate::commands::backup::data::Data;
-use crate::commands::backup::folders;
+use crate::commands::backup::{folders, unlisted};
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{is_missing, volumes};
 use crate::polling::Poller;
@@ -104,17 +105,29 @@ pub async fn plan_named<'b>(
 }
 
 /// Plans the folders of a namespace. Those that have data stay.
-pub async fn plan_namespace<'b>(api: &Api, view: &View, backup: &'b Backup) -> anyhow::Result<Vec<FolderPlan<'b>>> {
+pub async fn plan_namespace<'b>(
+    api: &Api,
+    view: &View,
+    backup: &'b Backup,
+    namespace: &str,
+) -> anyhow::Result<Vec<FolderPlan<'b>>> {
     let mut plans = Vec::new();
     for (folder, copy) in
-        folders::of(backup).filter(|(folder, copy)| folder.namespace == api.namespace && !copy.is_excluded)
+        folders::of(backup).filter(|(folder, copy)| folder.namespace == namespace && !copy.is_excluded)
     {
         if !is_up(view, &folder.node) {
             plans.push(FolderPlan { folder, copy, step: Step::NodeDown, others_inside: Vec::new() });
             continue;
         }
 
-        let found = call(api, folder, Action::Inspect).await?;
+        let found = match call(api, folder, Action::Inspect).await {
+            // The node may be as old as a backup that lists no folders.
+            Err(error) if !unlisted::lists_folders(&backup.manifest.version) => {
+                eprintln!("warning: cannot check whether {copy} has data: {error:#}");
+                continue;
+            }
+            found => found?,
+        };
         let step = Step::decide(Selection::InNamespace { has_copy: copy.is_included() }, &found);
         let others_inside = if step == Step::Restore {
             check_restorable(view, folder, &found)?;
@@ -171,8 +184,8 @@ impl FolderPlan<'_> {
         let FolderPlan { folder, copy, step: Step::Restore | Step::Replace, .. } = self else { return Ok(()) };
 
         let name = MovedVolume {
-            name: copy.name.clone(),
-            directory: copy.name.clone(),
+            name: folder.id(),
+            directory: folder.id(),
             namespace: folder.namespace.clone(),
             claim: folder.path.trim_start_matches('/').escape_debug().to_string(),
             size: String::new(),

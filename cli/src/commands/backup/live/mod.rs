@@ -4,6 +4,7 @@
 //! last. The command keeps no state: after an interruption, it is repeated.
 
 mod claims;
+mod copy;
 mod create;
 mod decide;
 mod fill;
@@ -21,6 +22,7 @@ use crate::commands::shared::volumes::claim_key;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, interrupted};
 use anyhow::{Context as _, ensure};
+use copy::NamespaceCopy;
 use folders::FolderPlan;
 use plan::{Plan, Planner};
 use saved::Saved;
@@ -30,7 +32,7 @@ use std::path::Path;
 
 #[derive(clap::Args, Debug)]
 pub struct LiveArgs {
-    /// Restore the namespace or the claim under this name, beside the original
+    /// Restore the namespace or the claim under this name, as a copy that takes nothing from the original
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// The node for new claims, and for volumes whose node is lost [default: the node that had them]
@@ -55,21 +57,34 @@ impl LiveArgs {
 pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> anyhow::Result<()> {
     let api = args.cluster.api()?;
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
-    let backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
+    let mut backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
 
     let (folder_names, claims): (Vec<_>, Vec<_>) = volumes.iter().cloned().partition(|name| is_folder_name(name));
     ensure!(
         folder_names.is_empty() || args.name.is_none() && args.to.is_none(),
         "a folder returns to its own path and node, so --name and --to do not apply"
     );
-    let objects = match volumes {
+    let mut objects = match volumes {
         [] => select_namespace(&dir.0, &api.namespace, args.name.as_deref())?,
         _ => select_claims(&dir.0, &backup, &claims, args.name.as_deref(), &api)?,
     };
 
+    let new_namespace = args.name.as_deref().filter(|name| volumes.is_empty() && *name != api.namespace);
+    if volumes.is_empty() {
+        super::unlisted::add_folders(&mut backup, &dir.0, Some(&api.namespace))?;
+    }
+
     // A kill would leave the folder behind, so the cluster's keys do not stay in it for the transfer.
     std::fs::remove_dir_all(dir.0.join(skiff_backup::SERVER_FILES))?;
     std::fs::remove_file(dir.0.join(SNAPSHOT))?;
+
+    let copy = match new_namespace {
+        Some(name) => {
+            NamespaceCopy::prepare(&api, name, &mut objects, &mut backup).await.context("nothing was changed")?
+        }
+        None => None,
+    };
+    let keeps_folders = new_namespace.is_some() && copy.is_none();
 
     let data = Data { source, backup: &backup, dir: &dir.0 };
     let view = WhatIf::load(&api).await?.view;
@@ -87,16 +102,19 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let plan = planner.plan(&objects).await.context("nothing was changed")?;
 
     let folders = match volumes {
-        [] if args.name.is_some() => Ok(Vec::new()),
-        [] => folders::plan_namespace(&api, &view, &backup).await,
+        [] if keeps_folders => Ok(Vec::new()),
+        [] => folders::plan_namespace(&api, &view, &backup, new_namespace.unwrap_or(&api.namespace)).await,
         _ => folders::plan_named(&api, &view, &backup, &folder_names).await,
     };
     let folders = folders.context("nothing was changed")?;
 
     let steps = folders.iter().fold(plan.to_string(), |steps, folder| format!("{steps}  {folder}\n"));
     outln!("from the backup of {:.0}:\n{}", backup.manifest.created, steps.trim_end());
+    if let Some(copy) = &copy {
+        copy.print();
+    }
     if volumes.is_empty() {
-        warn_of_other_data(&backup, &api.namespace, args.name.is_some());
+        warn_of_other_data(&backup, &api.namespace, keeps_folders);
     }
     for warning in &plan.warnings {
         eprintln!("warning: {warning}");
@@ -124,7 +142,7 @@ fn warn_of_other_data(backup: &Backup, namespace: &str, is_renamed: bool) {
     super::coverage::print(unsupported.map(|name| format!("{name}; restore it with its own tool")));
 
     for (folder, _) in super::folders::of(backup).filter(|(folder, _)| is_renamed && folder.namespace == namespace) {
-        eprintln!("warning: the folder {folder} is not copied, so the pods of both namespaces will write to it");
+        eprintln!("warning: the folder {folder} is not copied, so the pods of the new namespace will write to it");
     }
 }
 

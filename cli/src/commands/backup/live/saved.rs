@@ -2,6 +2,7 @@
 
 use crate::commands::shared::encode;
 use anyhow::Context as _;
+use skiff_compose::inert::Lineage;
 use skiff_identity::encryption::Keyring;
 use skiff_json::{Value, json};
 use skiff_types::meta;
@@ -108,6 +109,19 @@ impl Saved {
         }
     }
 
+    pub fn config_map(object: Value, key: Key) -> Saved {
+        Saved { group: String::new(), plural: "configmaps".into(), object, key, volume: None }
+    }
+
+    /// Whether it marks its namespace as a copy.
+    pub fn is_lineage(&self) -> bool {
+        self.is("", "configmaps") && self.key.name == Lineage::NAME
+    }
+
+    pub fn is_custom(&self) -> bool {
+        self.group.contains('.') && !self.group.ends_with(".k8s.io")
+    }
+
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.group == group && self.plural == plural
     }
@@ -117,9 +131,9 @@ impl Saved {
     }
 
     /// The namespace and its accounts. They come before the data, or a repeated command would keep the empty `default`
-    /// account that the cluster creates.
+    /// account that the cluster creates. So does the mark of a copy, which must hold after an interruption.
     pub fn is_namespace_setup(&self) -> bool {
-        self.is("", "namespaces") || self.is("", "serviceaccounts")
+        self.is("", "namespaces") || self.is("", "serviceaccounts") || self.is_lineage()
     }
 
     pub fn is_renamed(&self) -> bool {

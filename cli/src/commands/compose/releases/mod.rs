@@ -16,17 +16,20 @@ mod summary;
 use super::containers::{self, Container};
 use super::images::cluster_images;
 use super::objects::{Objects, if_permitted, is_one_off, is_workload, service};
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use history::History;
 pub use history::{Cause, Outcome, Release};
-use skiff_compose::Record;
+use skiff_compose::archive::ArchiveError;
 use skiff_compose::pins::{DIGEST, add_digests, without_digest};
+use skiff_compose::{Record, version};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 pub use summary::content_hash;
 use summary::{Image, summarize};
 
 const KEY: &str = "history.json";
+/// Far more than a history keeps. Each entry of an edited one would cost `down` up to 255 requests.
+const ENTRIES_MAX: usize = 100;
 
 pub struct Releases {
     history: History,
@@ -56,9 +59,13 @@ impl Releases {
             return Ok(Releases { history: History::default() });
         };
 
-        let history = skiff_json::from_str(meta::str_at(&stored, &["data", KEY])).with_context(|| {
-            format!("configmap/{}, which lists the releases, is damaged; delete it to start again", meta::name(&stored))
-        })?;
+        let name = meta::name(&stored);
+        version::check(meta::str_at(&stored, &["data", version::KEY]))
+            .with_context(|| format!("reading configmap/{name}"))?;
+
+        let damaged = || format!("configmap/{name}, which lists the releases, is damaged; delete it to start again");
+        let history: History = skiff_json::from_str(meta::str_at(&stored, &["data", KEY])).with_context(damaged)?;
+        ensure!(history.0.len() <= ENTRIES_MAX, damaged());
         Ok(Releases { history })
     }
 
@@ -202,7 +209,7 @@ impl Releases {
         self.save(objects, history).await
     }
 
-    /// Returns false if a quota or the user's role leaves no room for it, which does not stop a deployment.
+    /// Returns false if its size, a quota or the user's role prevents that, which does not stop a deployment.
     async fn add(&mut self, objects: &Objects, mut release: Release, content: &[Value]) -> anyhow::Result<bool> {
         let number = release.number;
         let stored = async {
@@ -215,7 +222,11 @@ impl Releases {
         let stored: anyhow::Result<Vec<Release>> = stored.await;
 
         let reason = stored.as_ref().err().map(|error| format!("{error:#}"));
-        let Some(displaced) = if_permitted(stored).with_context(|| format!("recording release {number}"))? else {
+        let stored = match stored {
+            Err(error) if matches!(error.downcast_ref(), Some(ArchiveError::TooLarge(..))) => Ok(None),
+            stored => if_permitted(stored),
+        };
+        let Some(displaced) = stored.with_context(|| format!("recording release {number}"))? else {
             eprintln!(
                 "warning: this release is not recorded, so no rollback leads to it: {}",
                 reason.unwrap_or_default()
@@ -232,6 +243,7 @@ impl Releases {
     async fn save(&mut self, objects: &Objects, history: History) -> anyhow::Result<()> {
         let mut stored = config_map(objects);
         stored["data"][KEY] = skiff_json::to_string(&history)?.into();
+        stored["data"][version::KEY] = version::CURRENT.to_string().into();
         objects.apply(&stored, false).await?;
 
         self.history = history;

@@ -49,6 +49,12 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: RollbackArgs) -
     let target = releases.rollback_target(args.release)?.clone();
 
     let mut content = archive::read(objects, &target).await?;
+    if let Some(restraint) = &survey.restraint {
+        for warning in skiff_compose::restrain(&mut content, restraint) {
+            eprintln!("warning: {}", warning.one_line());
+        }
+    }
+
     addresses::keep_in(&mut content, &snapshot::collect(&[], &survey.live, &[]));
     let Restoration { conversion, parked, problems } = Restoration::new(&content, &survey);
     ensure!(
