@@ -96,6 +96,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("agent/pods/src/steps/token_renewal.rs", &["iat"]),
     ("controller/apiserver/src/components/auth/authenticate.rs", &["jti"]),
     ("controller/apiserver/src/config/jwt.rs", &["kid"]),
+    ("tests/fuzz/src/bin/jwt.rs", &["iss", "exp"]),
     ("controller/apiserver/src/components/auth/oidc/", &[]),
     ("controller/apiserver/src/outbound/dialer/kubeconfig.rs", &[]),
     ("controller/apiserver/src/handlers/subresources/token.rs", &["warnafter", "node", "node.uid"]),
