@@ -59,3 +59,41 @@ jobs:
           name: test-logs-${{ matrix.shard }}
           path: target/test-logs
           retention-days: 14
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: ./.github/actions/prepare
+        with:
+          cache: fuzz
+
+      - run: cargo install --debug --locked cargo-fuzz@0.13.2
+      - run: tests/fuzz/run
+      - run: cargo clippy --manifest-path tests/fuzz/Cargo.toml -- -D warnings
+
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: fuzz-findings
+          path: tests/fuzz/artifacts
+          retention-days: 14
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: ./.github/actions/prepare
+        with:
+          cache: advisories
+
+      - run: tests/tools/install target/tools
+      - run: target/tools/bin/cargo-deny --locked check advisories

@@ -264,5 +264,7 @@ def test_the_package_has_manuals_and_completions_and_runs_the_demo(bench, packag
         _skiff skiff res backup; echo "${COMPREPLY[@]}" """
     assert machine.run("bash", "-c", complete).stdout == "restore\n"
     machine.sh("cd /usr/share; grep -q restore zsh/vendor-completions/_skiff; grep -q restore fish/vendor*/skiff.fish")
+    licences = machine.run("cat", "/usr/share/doc/skiff/copyright").stdout
+    assert all(text in licences for text in ("\ntokio 1.", "\nboringtun ", "Mozilla Public License", "The dashboard"))
     demo = machine.sh("cd; skiff demo --no-time-limits", timeout=SLOW)
     assert "ok   its restart count: 1" in demo.stdout
