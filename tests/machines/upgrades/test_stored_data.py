@@ -1,0 +1,129 @@
+"""The Compose releases, backups, alerts and kept logs of earlier releases, after an upgrade.
+
+$SKIFF_RELEASE_0_4 is commit 340bf618, and $SKIFF_RELEASE_0_3 is commit 1496f05a.
+"""
+
+import io
+import json
+import tarfile
+
+import pytest
+
+from deploys.test_compose_lifecycle import IDLE, Project, service
+from diagnostics.test_alerts import alerts, crashing, history, wait_for
+from harness.bench import BINARY, Cluster, wait_until
+from harness.receiver import Receiver
+from harness.tools import require_variable
+
+pytestmark = pytest.mark.long
+
+
+def restart(cluster, binary):
+    server = cluster["s1"]
+    wanted = "skiff://" + cluster.bench.run(binary, "--version").stdout.split()[1]
+    server.restart(binary=binary)
+
+    def version():
+        return cluster.get("/api/v1/nodes/s1")["status"]["nodeInfo"]["containerRuntimeVersion"]
+
+    wait_until("the node has restarted", lambda: version() == wanted)
+    cluster.wait_for_agent(server)
+
+
+def test_a_project_of_0_4_keeps_its_pods_releases_logs_and_backups(bench):
+    old = require_variable("SKIFF_RELEASE_0_4")
+    cluster = Cluster(bench, agents=0, binary=old)
+    server = cluster["s1"]
+    db = service(f"echo $$WORD; {IDLE}", env_file="db.env", secrets=["key"], volumes=["./data:/data"], ports=["81:80"])
+    shop = Project(cluster, "shop", {"db": db}, secrets={"key": {"file": "key"}})
+    shop.write("key", "secret")
+    shop.write("data/rows", "saved")
+    for word in ("one", "two"):
+        shop.write("db.env", f"WORD={word}")
+        shop("up", binary=old)
+    file = bench.dir / "backup.tar.gz"
+    server.run(old, "backup", "create", file, "--volumes")
+    shop.write("data/rows", "newer")
+    pods = shop("ps", "-q").stdout
+    releases = shop("history", binary=old).stdout
+
+    restart(cluster, BINARY)
+    for binary in (BINARY, old, BINARY):
+        shop("up", binary=binary)
+        assert (shop("ps", "-q").stdout, shop("history").stdout) == (pods, releases)
+    assert shop("logs", "--all", "--no-log-prefix").stdout.split() == ["one", "two"]
+
+    # Each client returns to a release of the other.
+    shop.write("db.env", "WORD=three")
+    shop("up")
+    for binary, number, word in [(BINARY, "1", "one"), (old, "3", "three")]:
+        shop("rollback", number, binary=binary)
+        assert shop.sh("db", "echo $WORD") == word
+
+    # The earlier client knows no copies, and still uses the copy's folder.
+    server.skiff("backup", "restore", file, "--namespace=shop", "--name=copy")
+    del db["ports"]
+    shop("-p", "copy", "up", binary=old)
+    assert shop("-p", "copy", "exec", "db", "cat", "/data/rows").stdout == "saved"
+
+    server.skiff("backup", "restore", file, f"--volume=shop:{shop.dir}/data")
+    wait_until("the folder is restored", lambda: shop.sh("db", "cat /data/rows") == "saved")
+
+
+def test_an_alert_of_0_4_is_resolved_and_not_repeated(bench):
+    cluster = Cluster(bench, agents=0, binary=require_variable("SKIFF_RELEASE_0_4"))
+    with Receiver(bench) as receiver:
+        alerts(cluster, "add", receiver.url())
+        cluster.apply(crashing("web"))
+        wait_for(receiver, "firing", "web", timeout=300)
+
+        restart(cluster, BINARY)
+        cluster.kubectl("delete", "deployment", "web")
+        wait_for(receiver, "resolved", "web", timeout=300)
+        assert history(receiver) == [("firing", "web"), ("resolved", "web")]
+
+
+def without_folders(file):
+    """Gives a backup the two documents of 0.3.0."""
+    with tarfile.open(fileobj=io.BytesIO(file.read_bytes())) as source, tarfile.open(file, "w:gz") as target:
+        for entry in source:
+            content = source.extractfile(entry).read()
+            if entry.name == "manifest.json":
+                content = json.dumps({**json.loads(content), "version": "0.3.0+1496f05a"}).encode()
+            elif entry.name == "summary.json":
+                content = json.dumps({key: json.loads(content)[key] for key in ("images", "volumes")}).encode()
+
+            entry.size = len(content)
+            target.addfile(entry, io.BytesIO(content))
+
+
+@pytest.mark.parametrize("release", ["SKIFF_RELEASE_0_3", "SKIFF_RELEASE_0_4"])
+def test_a_backup_that_lists_no_folders_starts_no_database_empty(bench, release):
+    old = require_variable(release)
+    cluster = Cluster(bench, agents=0, binary=old)
+    server = cluster["s1"]
+    for name in ("removed", "running"):
+        db = service(f"test -e /data/rows || echo fresh >/data/rows; {IDLE}", volumes=[f"/var/lib/{name}:/data"])
+        project = Project(cluster, name, {"db": db})
+        project("up", binary=old)
+        if name == "removed":
+            project("down", binary=old)
+
+    # 0.4.0 also notes a folder on the project's Services.
+    cluster.kubectl("-n", "running", "delete", "services", "--all")
+    file = bench.dir / "backup.tar.gz"
+    server.run(old, "backup", "create", file, "--images")
+    if release == "SKIFF_RELEASE_0_4":
+        without_folders(file)
+    assert "running:/var/lib/running" in server.run(BINARY, "backup", "verify", file).stderr
+
+    server.power_off()
+    server.boot().sh("rm -rf /var/lib/skiff /var/lib/removed /var/lib/running")
+    done = server.run(BINARY, "backup", "restore", file)
+    assert "removed:/var/lib/removed" in done.stderr
+    assert "running:/var/lib/running: not in the backup; its pods wait" in done.stdout
+
+    server.start(binary=BINARY)
+    wait_until("the pod waits", lambda: "had data" in cluster.kubectl("-n", "running", "get", "events").stdout)
+    server.sh("mkdir /var/lib/new; echo precious >/var/lib/new/rows; mv -T /var/lib/new /var/lib/running")
+    wait_until("it has its data", lambda: project.sh("db", "cat /data/rows") == "precious", timeout=120)
