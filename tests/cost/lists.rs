@@ -4,7 +4,7 @@
 
 use skiff_api::schema::{Shape, TypeDef};
 use skiff_json::{Map, Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
 pub struct List {
@@ -60,11 +60,15 @@ fn samples(schema: &TypeDef, visited: &mut BTreeSet<String>) -> Vec<(Vec<String>
         return found;
     }
 
-    for field in schema.fields.iter().filter(|field| field.name != "status") {
+    // An editor cannot write a status, and validation has always allowed only two IP families.
+    for field in schema.fields.iter().filter(|field| field.name != "status" && field.name != "ipFamilies") {
         let name = field.name.to_string();
         let mut add = |rest: Vec<String>, value: Value| {
             let mut object = required_fields(schema);
             object[name.as_str()] = value;
+            if name == "values" {
+                object["operator"] = json!("In");
+            }
             found.push(([vec![name.clone()], rest].concat(), object));
         };
 
@@ -107,17 +111,22 @@ fn sample(name: &str, shape: &Shape) -> Value {
     }
 }
 
-/// The seed's objects, with each of these lists repeated `length` times.
-pub fn grow(objects: &Value, lists: &[&List], length: usize) -> Vec<Value> {
+/// The seed's objects, with each of these lists repeated as often as `lengths` says.
+pub fn grow(objects: &Value, lists: &[&List], lengths: [usize; 2]) -> Vec<Value> {
     let mut template = objects.clone();
     for (path, value) in lists.iter().filter_map(|list| list.addition.as_ref()) {
         let (parent, field) = path.rsplit_once('/').expect("a pointer");
         merge(&mut template.pointer_mut(parent).expect("a field of the seed")[field], value);
     }
 
-    // An inner list grows in one item of the outer, so the object grows linearly. Their numbers must not collide.
-    let paths = lists.iter().map(|list| list.path.as_str()).collect();
-    let grown = Growth { paths, length }.expand(&template, "", 0);
+    let mut by_path = BTreeMap::new();
+    for (list, length) in lists.iter().zip(lengths) {
+        by_path.insert(list.path.clone(), length);
+        // A workload is valid only if its template has the labels of its selector.
+        by_path.insert(list.path.replace("/spec/selector/matchLabels", "/spec/template/metadata/labels"), length);
+    }
+
+    let grown = Growth { lengths: by_path }.expand(&template, "", 0);
     grown.as_array().cloned().unwrap_or_default()
 }
 
@@ -131,15 +140,15 @@ fn merge(into: &mut Value, from: &Value) {
     }
 }
 
-struct Growth<'a> {
-    paths: Vec<&'a str>,
-    length: usize,
+/// An inner list grows in only one item of an outer one, with numbers of its own, so the object grows linearly.
+struct Growth {
+    lengths: BTreeMap<String, usize>,
 }
 
-impl Growth<'_> {
+impl Growth {
     /// The item with the number 0 comes last, since other objects refer to it and a search then takes longest.
     fn expand(&self, value: &Value, path: &str, offset: usize) -> Value {
-        let length = if self.paths.contains(&path) { self.length } else { 1 };
+        let length = self.lengths.get(path).copied().unwrap_or(1);
         let numbers = offset + 1..offset + length;
         let inner = |step: &str, value| self.expand(value, &format!("{path}/{step}"), offset + length - 1);
 

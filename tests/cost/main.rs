@@ -69,12 +69,12 @@ impl Bench {
     fn new() -> Bench {
         let text = std::fs::read_to_string("tests/cost/seeds.yaml").expect("the seeds");
         let Seeds { cluster, seeds } = skiff_objects::yaml::from_str(&text).expect("valid seeds");
-        Bench { api: Api::start(), cluster: lists::grow(&cluster, &[], 1), seeds }
+        Bench { api: Api::start(), cluster: lists::grow(&cluster, &[], [1; 2]), seeds }
     }
 
     /// `None` if the objects are over the size limit. Other rejected objects count as stored by an earlier release.
-    fn step(&self, seed: &Seed, lists: &[&List], length: usize) -> Option<Step> {
-        let mut objects = lists::grow(&seed.objects, lists, length);
+    fn step(&self, seed: &Seed, lists: &[&List], lengths: [usize; 2]) -> Option<Step> {
+        let mut objects = lists::grow(&seed.objects, lists, lengths);
         let mut costs = Costs::default();
         let responses = costs.measure("API", || Vec::from_iter(objects.iter().map(|object| self.api.admit(object))));
 
@@ -94,9 +94,9 @@ impl Bench {
         Some(Step { costs, is_accepted })
     }
 
-    /// Whether the API accepts the objects with lists of this length.
-    fn admit(&self, seed: &Seed, lists: &[&List], length: usize) -> Result<(), Rejection> {
-        lists::grow(&seed.objects, lists, length).iter().try_for_each(|object| self.api.admit(object).map(drop))
+    /// Whether the API accepts the objects with lists of these lengths.
+    fn admit(&self, seed: &Seed, lists: &[&List], lengths: [usize; 2]) -> Result<(), Rejection> {
+        lists::grow(&seed.objects, lists, lengths).iter().try_for_each(|object| self.api.admit(object).map(drop))
     }
 
     /// Grows the lists up to `length_max`, or until a limit rejects them.
@@ -107,24 +107,26 @@ impl Bench {
         }
 
         let mut length = FIRST_LENGTH;
-        let mut shorter = self.step(seed, lists, length).expect("short lists fit");
+        let mut shorter = self.step(seed, lists, [length; 2]).expect("short lists fit");
         let mut faults = Vec::new();
         while faults.is_empty() && length < length_max && may_fit(seed, lists, 10 * length) {
             length *= 10;
-            let Some(longer) = self.step(seed, lists, length) else { break };
+            let Some(longer) = self.step(seed, lists, [length; 2]) else { break };
             let is_over_limit = shorter.is_accepted && !longer.is_accepted;
             let is_near_limit =
-                || longer.is_accepted && matches!(self.admit(seed, lists, 10 * length), Err(Rejection::Other(_)));
+                || longer.is_accepted && matches!(self.admit(seed, lists, [10 * length; 2]), Err(Rejection::Other(_)));
 
             for (stage, cost) in &longer.costs.0 {
                 let before = shorter.costs.0[stage];
+                // A rejection skips work that the seed needs.
+                let base = if *stage == "API" && !shorter.is_accepted { Cost::default() } else { base.costs.0[stage] };
                 if cost.cpu_ms >= 1000 {
                     println!("{name} at {length}: {stage} took {} ms, after {} ms", cost.cpu_ms, before.cpu_ms);
                 }
 
                 if cost.peak_bytes > PEAK_BYTES_MAX {
                     faults.push(format!("{name} at {length}: {stage} needs {} MiB", cost.peak_bytes >> 20));
-                } else if let Some(excess) = excess(base.costs.0[stage], before, *cost)
+                } else if let Some(excess) = excess(base, before, *cost)
                     && !is_over_limit
                     && !is_near_limit()
                 {
@@ -132,12 +134,29 @@ impl Bench {
                 }
             }
 
+            if is_over_limit && lists.len() == 2 && length < length_max {
+                faults.extend(self.lopsided_fault(seed, lists).map(|fault| format!("{name} {fault}")));
+            }
             if !longer.is_accepted {
                 break;
             }
             shorter = longer;
         }
         faults
+    }
+
+    /// A limit on one list of a pair does not bound their product, so this keeps one within it and grows the other.
+    fn lopsided_fault(&self, seed: &Seed, lists: &[&List]) -> Option<String> {
+        let orders: [fn(usize) -> [usize; 2]; 2] = [|short| [short, 15_000], |short| [15_000, short]];
+
+        orders.into_iter().find_map(|order| {
+            let mut candidates = [1000, 128, 64, FIRST_LENGTH].into_iter().map(order);
+            let lengths = candidates.find(|lengths| self.admit(seed, lists, *lengths).is_ok())?;
+            let costs = self.step(seed, lists, lengths)?.costs;
+
+            let (stage, cost) = costs.0.iter().find(|(_, cost)| cost.peak_bytes > PEAK_BYTES_MAX)?;
+            Some(format!("at {lengths:?}: {stage} needs {} MiB", cost.peak_bytes >> 20))
+        })
     }
 
     /// Tries each list, and each pair. `length_for` returns how far to grow them, or 0 to leave them out.
@@ -147,8 +166,8 @@ impl Bench {
 
         for seed in &self.seeds {
             // The first run fills the caches of schemas.
-            self.step(seed, &[], 1);
-            let base = self.step(seed, &[], 1).expect("a seed fits");
+            self.step(seed, &[], [1; 2]);
+            let base = self.step(seed, &[], [1; 2]).expect("a seed fits");
             let lists = seed.lists();
 
             for (index, first) in lists.iter().enumerate() {
@@ -170,7 +189,8 @@ impl Bench {
 
 /// Spares building an object that is certainly too large.
 fn may_fit(seed: &Seed, lists: &[&List], length: usize) -> bool {
-    let bytes = |length| lists::grow(&seed.objects, lists, length).into_iter().map(|object| object.to_string().len());
+    let bytes =
+        |length| lists::grow(&seed.objects, lists, [length; 2]).into_iter().map(|object| object.to_string().len());
     length < 1000 || bytes(1).zip(bytes(101)).all(|(one, many)| (many - one) / 100 * length <= REQUEST_BYTES_MAX)
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_reconcile::sites::Site;
 use skiff_routing::{Port, Target};
 use skiff_view::{Key, Pod};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 pub(crate) enum Backend<'o> {
@@ -67,47 +67,70 @@ impl PortFault {
 pub(crate) type Backends<'o> = BTreeMap<&'o Target, Backend<'o>>;
 
 pub(crate) fn resolve<'o>(seen: &'o Observations, sites: &[(&Key, &'o Site)], checks: &PortChecks<'_>) -> Backends<'o> {
-    let mut backends = Backends::new();
+    let mut by_service = BTreeMap::<_, BTreeSet<_>>::new();
     for target in sites.iter().flat_map(|(_, site)| &site.backends) {
-        backends.entry(target).or_insert_with(|| backend(seen, target, checks));
+        by_service.entry((&target.namespace, &target.service)).or_default().insert(target);
+    }
+
+    let mut backends = Backends::new();
+    for ((namespace, name), targets) in by_service {
+        let service = seen.view.services.get(&Key::new(namespace, name));
+        let Some((service, spec)) = service.and_then(|service| Some((service, service.spec.as_ref()?))) else {
+            backends.extend(targets.into_iter().map(|target| (target, Backend::Missing)));
+            continue;
+        };
+        let Some(selector) = spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
+            backends.extend(targets.into_iter().map(|target| (target, Backend::External)));
+            continue;
+        };
+
+        let ports = index_ports(spec.ports.as_deref().unwrap_or_default());
+        let selected = seen.view.pods_labelled(namespace, selector).filter(|(_, pod)| !pod.is_finished());
+        let pods: Vec<_> = selected.map(|(_, pod)| (&**pod, pod.spec.named_ports())).collect();
+
+        for target in targets {
+            let backend = ports.get(&target.port).map_or(Backend::Missing, |port| {
+                let endpoints = pods.iter().map(|(pod, named)| endpoint(pod, named, port, checks));
+                Backend::Pods { service, endpoints: endpoints.collect() }
+            });
+            backends.insert(target, backend);
+        }
     }
     backends
 }
 
-fn backend<'o>(seen: &'o Observations, target: &Target, checks: &PortChecks<'_>) -> Backend<'o> {
-    let service = seen.view.services.get(&Key::new(&target.namespace, &target.service));
-    let Some((service, spec)) = service.and_then(|service| Some((service, service.spec.as_ref()?))) else {
-        return Backend::Missing;
-    };
-    let Some(selector) = spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
-        return Backend::External;
-    };
-
-    let is_udp = matches!(target.port, Port::Udp(_));
-    let is_meant = |port: &&ServicePort| match &target.port {
-        _ if is_udp != (port.protocol.as_deref() == Some("UDP")) => false,
-        Port::Number(number) | Port::Udp(number) => port.port == i32::from(*number),
-        Port::Name(name) => port.name.as_ref() == Some(name),
-    };
-    let Some(port) = spec.ports.iter().flatten().find(is_meant) else { return Backend::Missing };
-
-    let selected = seen.view.pods_labelled(&target.namespace, selector).filter(|(_, pod)| !pod.is_finished());
-    let endpoints = selected.map(|(_, pod)| match target_port(pod, port) {
-        Some(number) => checks.endpoint(pod, port.protocol.as_deref().unwrap_or("TCP"), number),
-        None => Endpoint { pod, fault: Some(PortFault::Undeclared), denial: None },
-    });
-    Backend::Pods { service, endpoints: endpoints.collect() }
+/// A Service's ports, by each way in which a site can name them.
+fn index_ports(ports: &[ServicePort]) -> BTreeMap<Port, &ServicePort> {
+    let mut index = BTreeMap::new();
+    for port in ports {
+        let number = u16::try_from(port.port).ok();
+        let names = match port.protocol.as_deref() {
+            Some("UDP") => [number.map(Port::Udp), None],
+            _ => [number.map(Port::Number), port.name.clone().map(Port::Name)],
+        };
+        for name in names.into_iter().flatten() {
+            index.entry(name).or_insert(port);
+        }
+    }
+    index
 }
 
-fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
-    match &port.target_port {
-        None => Some(port.port),
-        Some(IntOrString::Int(number)) => Some(*number),
-        Some(IntOrString::String(name)) => {
-            let mut declared =
-                pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|container| &container.ports);
-            declared.find(|port| port.name.as_ref() == Some(name)).map(|named| named.container_port)
-        }
+fn endpoint<'o>(
+    pod: &'o Pod,
+    named: &BTreeMap<(&str, &str), i32>,
+    port: &ServicePort,
+    checks: &PortChecks<'_>,
+) -> Endpoint<'o> {
+    let protocol = port.protocol.as_deref().unwrap_or("TCP");
+    let number = match &port.target_port {
+        None => Some(&port.port),
+        Some(IntOrString::Int(number)) => Some(number),
+        Some(IntOrString::String(name)) => named.get(&(name.as_str(), protocol)),
+    };
+
+    match number {
+        Some(number) => checks.endpoint(pod, protocol, *number),
+        None => Endpoint { pod, fault: Some(PortFault::Undeclared), denial: None },
     }
 }
 

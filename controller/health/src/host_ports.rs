@@ -51,11 +51,11 @@ pub(crate) fn sites<'r, 'o>(
         let of_template = containers.flat_map(|container| container.ports.iter().flatten());
 
         let staying = group.pods.iter().copied().filter(|pod| !pod.is_finished() && !pod.is_deleting());
-        let ports = of_template.chain(staying.flat_map(declared_ports)).filter_map(HostPort::of);
+        let ports = of_template.chain(staying.flat_map(|pod| pod.spec.ports())).filter_map(HostPort::of);
         let mut targets: BTreeMap<_, Vec<(&Pod, i32)>> = ports.map(|port| (port, Vec::new())).collect();
 
         for pod in group.pods.iter().filter(|pod| !pod.is_finished()) {
-            for declared in declared_ports(pod) {
+            for declared in pod.spec.ports() {
                 if let Some(targets) = HostPort::of(declared).and_then(|port| targets.get_mut(&port)) {
                     targets.push((pod, declared.container_port));
                 }
@@ -70,12 +70,6 @@ pub(crate) fn sites<'r, 'o>(
         }
     }
     sites
-}
-
-/// Of the init containers, only sidecars keep running.
-fn declared_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let sidecars = pod.spec.init_containers.iter().filter(|init| init.restart_policy.as_deref() == Some("Always"));
-    pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
 }
 
 fn site<'r, 'o>(

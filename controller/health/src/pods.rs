@@ -13,6 +13,7 @@ use skiff_types::local_volumes::LocalVolume;
 use skiff_types::plural::count;
 use skiff_types::replicated::image_of;
 use skiff_view::{Key, Pod, Trouble};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time that a pod gets to start: the first of a new workload, and one that replaces a pod which served.
@@ -49,6 +50,8 @@ pub(crate) struct PodRules<'o> {
     unserving: BTreeMap<&'o str, PortFault>,
     /// The UIDs of the pods with a port behind a site that neither fails nor is closed by a NetworkPolicy.
     reachable: BTreeSet<&'o str>,
+    /// The causes by UID, since each site of a pod asks for it.
+    causes: RefCell<BTreeMap<String, Option<Subject>>>,
 }
 
 impl<'o> PodRules<'o> {
@@ -72,7 +75,7 @@ impl<'o> PodRules<'o> {
         }
 
         let unserving = faults.into_iter().filter_map(|(uid, fault)| Some((uid, fault?))).collect();
-        PodRules { seen, absent, unserving, reachable }
+        PodRules { seen, absent, unserving, reachable, causes: RefCell::default() }
     }
 
     /// Whether a pod works, and has a port that clients can use.
@@ -153,6 +156,11 @@ impl<'o> PodRules<'o> {
 
     /// The machine, volume or storage whose problem probably keeps a pod from serving.
     pub fn cause(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {
+        let mut causes = self.causes.borrow_mut();
+        causes.entry(pod.identity.uid.clone()).or_insert_with(|| self.find_cause(pod, findings)).clone()
+    }
+
+    fn find_cause(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {
         let mut suspects = Vec::from_iter(pod.node.as_deref().map(Subject::machine));
         if pod.node.as_deref().is_some_and(|node| self.absent.contains_key(node)) {
             return suspects.pop();

@@ -15,6 +15,7 @@ use skiff_types::taints::tolerates;
 use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 /// The zone label of nodes.
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -59,12 +60,12 @@ impl HostPort {
     }
 }
 
-/// A pod's `nodeSelector` and required node affinity.
+/// A pod's `nodeSelector` and required node affinity. Each spread constraint has a clone, so the lists are shared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeSelection {
-    pairs: Vec<(String, String)>,
+    pairs: Arc<[(String, String)]>,
     /// One of them must match.
-    terms: Option<Vec<NodeTerm>>,
+    terms: Option<Arc<[NodeTerm]>>,
 }
 
 impl NodeSelection {
@@ -83,13 +84,13 @@ impl NodeSelection {
 /// A pod's tolerations.
 #[derive(Clone, Debug, Default)]
 pub struct Tolerations {
-    list: Vec<Toleration>,
+    list: Arc<[Toleration]>,
     pub cordon: bool,
 }
 
 impl Tolerations {
     fn of(spec: &PodSpec) -> Self {
-        let list = spec.tolerations.clone();
+        let list = Arc::<[Toleration]>::from(spec.tolerations.as_slice());
         let cordon =
             Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Default::default() };
         let tolerates_cordon = list.iter().any(|toleration| tolerates(toleration, &cordon));
@@ -109,7 +110,7 @@ impl PartialEq for Tolerations {
 impl Eq for Tolerations {}
 impl Hash for Tolerations {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        for toleration in &self.list {
+        for toleration in self.list.iter() {
             (
                 &toleration.key,
                 &toleration.operator,
@@ -175,7 +176,7 @@ impl PodTerm {
 /// and pass its node policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Eligible {
-    pub keys: Vec<String>,
+    pub keys: Arc<[String]>,
     pub selection: Option<NodeSelection>,
     pub tolerations: Option<Tolerations>,
 }
@@ -200,7 +201,7 @@ pub struct PodClass {
     pub selection: NodeSelection,
     pub preferred: Vec<(i64, NodeTerm)>,
     pub tolerations: Tolerations,
-    pub near: Vec<PodTerm>,
+    pub near: Arc<[PodTerm]>,
     pub apart: Vec<PodTerm>,
     /// Preferred affinity terms with their weights, which are negative for anti-affinity.
     pub preferred_affinity: Vec<(i64, PodTerm)>,
@@ -257,7 +258,7 @@ impl PodClass {
             let selected: Vec<_> = constraints
                 .filter(|constraint| (constraint.when_unsatisfiable == "DoNotSchedule") == is_hard)
                 .collect();
-            let keys: Vec<_> = selected.iter().map(|constraint| constraint.topology_key.clone()).collect();
+            let keys: Arc<[_]> = selected.iter().map(|constraint| constraint.topology_key.clone()).collect();
             selected
                 .iter()
                 .map(|constraint| spread(constraint, &keys, &labels, &selection, &tolerations))
@@ -321,7 +322,7 @@ fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelect
 /// ignore taints.
 fn spread(
     constraint: &TopologySpreadConstraint,
-    keys: &[String],
+    keys: &Arc<[String]>,
     labels: &Labels,
     selection: &NodeSelection,
     tolerations: &Tolerations,
@@ -334,7 +335,7 @@ fn spread(
         key: constraint.topology_key.clone(),
         selector: constraint.label_selector.as_ref().map(|selector| Selector::of(selector, labels, match_keys, None)),
         eligible: Eligible {
-            keys: keys.to_vec(),
+            keys: keys.clone(),
             selection: honours_affinity.then(|| selection.clone()),
             tolerations: honours_taints.then(|| tolerations.clone()),
         },

@@ -31,7 +31,7 @@ pub type Address = Option<u64>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Counted {
     /// Pods selected by all the terms.
-    Selected(Vec<PodTerm>),
+    Selected(Arc<[PodTerm]>),
     /// Pods that carry the term.
     Carriers(PodTerm, Role),
     /// Pods matched by a spread constraint, on its eligible nodes.

@@ -165,18 +165,18 @@ impl Topology {
         }
 
         let mut own_links = Links::default();
-        for term in &facts.near {
+        for term in facts.near.iter() {
             let counted = Counted::Selected(facts.near.clone());
             own_links.near.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
         for term in &facts.apart {
-            let counted = Counted::Selected(vec![term.clone()]);
+            let counted = Counted::Selected([term.clone()].into());
             own_links.apart.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
 
         for (weight, term) in &facts.preferred_affinity {
             let counter =
-                self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected(vec![term.clone()]));
+                self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected([term.clone()].into()));
             own_links.preferred_affinity.push((*weight, counter));
         }
         for (term, role) in carried(&facts) {

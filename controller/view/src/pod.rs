@@ -302,7 +302,7 @@ impl Row for Pod {
         let ready = condition("Ready");
         let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
         let volumes = std::mem::take(&mut spec.volumes);
-        let writes_host_path = spec.take_mounts().iter().any(|mount| mount.writes_host_path(&volumes));
+        let writes_host_path = crate::spec::writes_host_path(&spec.take_mounts(), &volumes);
         apply_pending_resize(&mut spec, &status);
 
         let spare_for = metadata.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());

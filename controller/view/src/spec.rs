@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 /// The spec fields that scheduling, eviction, quotas and endpoints read. It serializes as in the API.
@@ -59,6 +59,23 @@ pub struct PodSpec {
 }
 
 impl PodSpec {
+    /// The ports of the containers that keep running, which include sidecars.
+    pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
+        let sidecars = self.init_containers.iter().filter(|init| init.restart_policy.as_deref() == Some("Always"));
+        self.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
+    }
+
+    /// The number of the first port with each name and protocol.
+    pub fn named_ports(&self) -> BTreeMap<(&str, &str), i32> {
+        let mut numbers = BTreeMap::new();
+        for port in self.ports() {
+            if let Some(name) = port.name.as_deref() {
+                numbers.entry((name, port.protocol.as_deref().unwrap_or("TCP"))).or_insert(port.container_port);
+            }
+        }
+        numbers
+    }
+
     /// Moves out the mounts of all containers. Their names differ between the pods of one template.
     pub(crate) fn take_mounts(&mut self) -> Vec<Mount> {
         let containers = self.containers.iter_mut().chain(&mut self.init_containers);
@@ -73,10 +90,10 @@ pub(crate) struct Mount {
     read_only: bool,
 }
 
-impl Mount {
-    pub fn writes_host_path(&self, volumes: &[Volume]) -> bool {
-        !self.read_only && volumes.iter().any(|volume| volume.name == self.name && volume.host_path.is_some())
-    }
+pub(crate) fn writes_host_path(mounts: &[Mount], volumes: &[Volume]) -> bool {
+    let on_host: BTreeSet<_> =
+        volumes.iter().filter(|volume| volume.host_path.is_some()).map(|volume| &volume.name).collect();
+    mounts.iter().any(|mount| !mount.read_only && on_host.contains(&mount.name))
 }
 
 /// The fields of a volume that show where its data is.

@@ -81,7 +81,8 @@ fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
             let backends = paths.iter().map(|path| (Some(path_text(path)), &path.backend));
             for (path, backend) in backends.chain(source.default_backend().map(|backend| (None, backend))) {
                 let of_path = canaries.entry((source.namespace, host, path)).or_default();
-                if of_path.len() < CANARIES_MAX {
+                let is_repeated = of_path.last().is_some_and(|(last, _)| last.name == source.name);
+                if !is_repeated && of_path.len() < CANARIES_MAX {
                     of_path.push((source, backend));
                 }
             }

@@ -1,6 +1,7 @@
 //! Creates a ResourceClaim for each ResourceClaimTemplate that a pod references, and records it in the pod's status.
 
 use crate::action::{Action, Context, EventNote, Plan};
+use crate::parent::create_burst;
 use crate::{Controller, Reads};
 use skiff_json::{Value, json};
 use skiff_objects::devices::PROTECTION;
@@ -56,6 +57,10 @@ impl Controller for Templates {
                 context.view.resource_claim_templates.get(&Key::new(&key.namespace, template))
             {
                 plan.push(create_claim(pod, &entry.name, &template.json["spec"]));
+                // Each new claim queues the pod again.
+                if plan.actions.len() >= create_burst(&template.json) {
+                    return plan;
+                }
             } else {
                 let message =
                     format!("PodResourceClaim {}: resource claim template {template:?} not found", entry.name);

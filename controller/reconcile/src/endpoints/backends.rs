@@ -105,30 +105,6 @@ pub(super) fn families(service: &Service) -> Vec<&'static str> {
     }
 }
 
-/// Resolves a Service port's `targetPort` on one pod.
-pub(super) fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
-    match &port.target_port {
-        _ if bug!("target_port_ignored") => Some(port.port),
-        None => Some(port.port),
-        Some(IntOrString::Int(0)) => Some(port.port),
-        Some(IntOrString::Int(number)) => Some(*number),
-        Some(IntOrString::String(name)) => {
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let sidecars = pod
-                .spec
-                .init_containers
-                .iter()
-                .filter(|container| container.restart_policy.as_deref() == Some("Always"));
-            let mut ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
-            ports
-                .find(|port| {
-                    port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
-                })
-                .map(|port| port.container_port)
-        }
-    }
-}
-
 /// A Service port, resolved for one pod.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ResolvedPort {
@@ -143,9 +119,16 @@ pub(super) type Ports = Vec<ResolvedPort>;
 
 pub(super) fn ports_of(service: &Service, pod: &Pod) -> Ports {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
+    let named = std::cell::LazyCell::new(|| pod.spec.named_ports());
+
     let resolve = |port: &ServicePort| {
         let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
-        let number = target_port(port, pod)?;
+        let number = match &port.target_port {
+            _ if bug!("target_port_ignored") => port.port,
+            None | Some(IntOrString::Int(0)) => port.port,
+            Some(IntOrString::Int(number)) => *number,
+            Some(IntOrString::String(name)) => *named.get(&(name.as_str(), protocol.as_str()))?,
+        };
         Some(ResolvedPort { name: port.name.clone(), protocol, number, app_protocol: port.app_protocol.clone() })
     };
     ports.into_iter().flatten().filter_map(resolve).collect()

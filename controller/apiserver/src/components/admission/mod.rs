@@ -11,6 +11,7 @@ mod escalation;
 pub mod host_claims;
 pub mod key_writers;
 mod limits;
+mod list_limits;
 mod namespace;
 mod networking;
 pub mod node;
@@ -148,6 +149,7 @@ impl Admission<'_> {
     /// Runs the built-in rules. For deletions, `object` is null.
     pub async fn check_builtin_rules(&mut self, object: &Value) -> Result<(), Status> {
         skiff_objects::size::check(object, self.old)?;
+        list_limits::check(self, object)?;
         namespace::protect_system_namespaces(self)?;
         node::restrict(self, object).await?;
         limits::check(self, object).await?;

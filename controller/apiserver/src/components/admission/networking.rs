@@ -10,12 +10,15 @@ use crate::storage::keys;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_objects::network_policy::NetworkPolicy;
+use skiff_objects::size::Size;
 use skiff_routing::annotations::{HOLD_TIMEOUT, Settings, hold_timeout};
 use skiff_routing::restrictions::TRAEFIK_MIDDLEWARES;
 use skiff_routing::service_limits;
 use skiff_types::meta::{self, list_at, str_at};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+
+const REPEATED_SELECTOR_BYTES_MAX: usize = 1 << 20;
 
 pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
     if object.is_null() || !admission.call.info.subresource.is_empty() {
@@ -35,7 +38,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
             }
         }
         ("networking.k8s.io", "NetworkPolicy") if has_changed(&["ingress", "egress", "policyTypes"]) => {
-            NetworkPolicy::new("", &object["spec"]).excess()
+            NetworkPolicy::new("", &object["spec"]).excess().or_else(|| repeated_selectors(object))
         }
         ("networking.k8s.io", "Ingress") => {
             let warnings = ingress_warnings(admission.call.key_namespace(), object);
@@ -56,6 +59,20 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     };
 
     denial.map_or(Ok(()), |reason| Err(admission.forbidden(meta::name(object), &reason)))
+}
+
+/// Servers and nodes keep a copy of an egress rule's selectors for each of its named ports.
+fn repeated_selectors(policy: &Value) -> Option<String> {
+    let mut bytes = 0;
+    for rule in list_at(policy, &["spec", "egress"]) {
+        let named_ports = list_at(rule, &["ports"]).iter().filter(|port| port["port"].is_string()).count();
+        let selectors = list_at(rule, &["to"]).iter().filter(|peer| peer["ipBlock"].is_null());
+        bytes += named_ports * selectors.map(|peer| Size::of(peer).bytes).sum::<usize>();
+    }
+
+    (bytes > REPEATED_SELECTOR_BYTES_MAX).then(|| {
+        format!("the egress selectors times their named ports have {bytes} bytes, over the limit of {REPEATED_SELECTOR_BYTES_MAX}; use port numbers")
+    })
 }
 
 fn ingress_warnings(namespace: &str, ingress: &Value) -> Vec<String> {
