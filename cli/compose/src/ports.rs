@@ -2,12 +2,12 @@
 
 use crate::fields::{Fields, scalar};
 use crate::names::{LOOPBACK_ANNOTATION, dns_label, selector};
-use crate::output::{Context, Draft, HOSTNAME, push};
+use crate::output::{Context, Draft, HOSTNAME};
 use crate::unsupported;
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
 use skiff_types::compose::FALL_BACK_TO_UNREADY;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -17,7 +17,7 @@ const NODE_PORTS_MAX: usize = 20;
 const LOOPBACK_PORTS_MAX: usize = 128;
 
 /// Where a port is published. Each gets its own Service.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     AllNodes,
     AnyPort,
@@ -30,6 +30,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     let path = draft.fields.at("ports");
     let name = draft.service.name.clone();
     let mut places = BTreeMap::<Place, Value>::new();
+    let mut seen = BTreeSet::new();
 
     // A pod in the host's network has its ports there already.
     let has_own_network = draft.pod.get("hostNetwork").is_none();
@@ -62,25 +63,35 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         }
         draft.admit(context, allowed, address.is_some_and(|address| address.is_loopback()));
 
+        let new_ports = published.zip(target).filter(|pair| seen.insert((place, protocol.clone(), *pair)));
+
         // A Service cannot have the address of a node.
         if let Some(node) = address.and_then(|address| context.settings.node_addresses.get(&address)) {
             draft.select_nodes(HOSTNAME, node)?;
             draft.is_exclusive = true;
-            for (port, target) in published.zip(target) {
+            for (port, target) in new_ports {
                 let entry = json!({"containerPort": target, "hostIP": address, "hostPort": port, "protocol": protocol});
-                push(&mut draft.container["ports"], entry);
+                append(&mut draft.container["ports"], entry);
             }
             continue;
         }
 
         let ports = places.entry(place).or_default();
-        for (port, target) in published.zip(target) {
+        for (port, target) in new_ports {
             let name = format!("{}-{port}", protocol.to_lowercase());
-            push(ports, json!({"name": name, "protocol": protocol, "port": port, "targetPort": target}));
+            append(ports, json!({"name": name, "protocol": protocol, "port": port, "targetPort": target}));
         }
     }
     draft.service.objects.extend(places.into_iter().map(|(place, ports)| service(context, &name, &place, ports)));
     Ok(())
+}
+
+/// Unlike [`crate::output::push`], it does not search the list, which a range makes thousands of ports long.
+fn append(list: &mut Value, port: Value) {
+    match list {
+        Value::Array(ports) => ports.push(port),
+        _ => *list = json!([port]),
+    }
 }
 
 fn service(context: &Context<'_>, name: &str, place: &Place, ports: Value) -> Value {

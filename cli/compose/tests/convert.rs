@@ -146,6 +146,13 @@ fn ports_and_networks_open_only_what_compose_opens() {
     assert_eq!(web["ingress"][1]["ports"].as_array().unwrap().len(), 3);
 }
 
+/// Comparing each port with all others would exceed the test's time limit.
+#[test]
+fn the_widest_port_range_converts_without_duplicates() {
+    let conversion = service("ports: ['1-65535', '80-90']").unwrap();
+    assert_eq!(object(&conversion, "Service", "a-node-ports")["spec"]["ports"].as_array().unwrap().len(), 65535);
+}
+
 #[test]
 fn only_read_only_bind_mounts_are_copies() {
     let check = |mount: &str, node, expect: &str, missing: usize| {
