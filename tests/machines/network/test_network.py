@@ -199,6 +199,18 @@ def installed(machine, program):
         machine.sh("umount --lazy /etc /usr; rm -r /run/etc")
 
 
+@contextlib.contextmanager
+def running_firewalld(machine):
+    machine.sh("mkdir -p /run/dbus; id messagebus || echo messagebus:x:990:990::/:/bin/false >>/etc/passwd")
+    machine.spawn("dbus-daemon", "--system", "--nofork", "--nopidfile")
+    wait_until("D-Bus runs", lambda: machine.sh("test -S /run/dbus/system_bus_socket"))
+    daemon = machine.spawn("firewalld", "--nofork", "--log-file", "/run/firewalld.log")
+    wait_until("firewalld runs", lambda: machine.run("firewall-cmd", "--state"))
+    yield
+    machine.sh("kill $(cat /run/firewalld.pid)")
+    daemon.wait(60)
+
+
 def assert_only_cluster_traffic_passes(cluster):
     wait_for_traffic(cluster)
     assert_doctor_finds_no_fault(cluster)
@@ -224,17 +236,10 @@ def test_ufw_does_not_stop_a_joined_cluster(cluster):
 @pytest.mark.long
 def test_firewalld_does_not_stop_pod_traffic(cluster):
     a1 = cluster["a1"]
-    with installed(a1, "firewalld"):
-        a1.sh("mkdir -p /run/dbus; id messagebus || echo messagebus:x:990:990::/:/bin/false >>/etc/passwd")
-        a1.spawn("dbus-daemon", "--system", "--nofork", "--nopidfile")
-        wait_until("D-Bus runs", lambda: a1.sh("test -S /run/dbus/system_bus_socket"))
-        daemon = a1.spawn("firewalld", "--nofork", "--log-file", "/run/firewalld.log")
-        wait_until("firewalld runs", lambda: a1.run("firewall-cmd", "--state"))
+    with installed(a1, "firewalld"), running_firewalld(a1):
         assert_only_cluster_traffic_passes(cluster)
         a1.run("firewall-cmd", "--reload")
         assert_only_cluster_traffic_passes(cluster)
-        a1.sh("kill $(cat /run/firewalld.pid)")
-        daemon.wait(60)
 
 
 def test_a_locked_firewalld_table_gets_trusted_sources(cluster):
