@@ -128,6 +128,7 @@ async fn only_a_namespace_with_the_hosts_network_moves_dns() -> anyhow::Result<(
         let service = json!({"metadata": metadata, "spec": {"clusterIP": "None"}});
         let stored = tenant.create(&kind("", "Service"), "default", service).await?;
         assert_eq!(meta::annotation(&stored, HOST_NETWORK), expected, "{level}");
+        assert_eq!(stored["metadata"]["managedFields"].to_string().contains(HOST_NETWORK), expected.is_some());
     }
     Ok(())
 }

@@ -71,6 +71,7 @@ pub async fn enforce(admission: &mut Admission<'_>, kind: &Kind, object: &mut Va
         }
 
         change.undo(object, old);
+        disown(object, &[], &change);
         if is_deliberate(&change, &admission.call.info.verb) {
             admission.call.warn(format!("the change of {subject} is ignored: {}", explain(&change)));
         }
@@ -112,9 +113,27 @@ fn clean_template(admission: &mut Admission<'_>, kind: &Kind, object: &mut Value
         if let Some(template) = object.pointer_mut(&format!("/{}", path.join("/"))) {
             change.undo(template, old);
         }
+        disown(object, path, change);
 
         let place = change.declaration.place.name();
-        admission.call.warn(format!("{place} {} is ignored in a pod template: Skiff sets it on each pod", change.key));
+        admission
+            .call
+            .warn(format!("{place} {} is ignored in a pod template: only Skiff sets it on a pod", change.key));
+    }
+}
+
+/// The client must not own a field that it did not set, or the next server-side apply would conflict with it.
+fn disown(object: &mut Value, template: &[&str], change: &Change) {
+    if change.declaration.state.is_some() {
+        return;
+    }
+
+    let path = [template, &["metadata", change.declaration.place.field()]].concat();
+    let pointer = format!("/fieldsV1/f:{}", path.join("/f:"));
+    for entry in object.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(fields) = entry.pointer_mut(&pointer).and_then(Value::as_object_mut) {
+            fields.shift_remove(&format!("f:{}", change.key));
+        }
     }
 }
 
@@ -130,5 +149,5 @@ fn explain(change: &Change) -> String {
         Writer::Controllers => "Skiff's controllers",
         Writer::Users | Writer::Administrators | Writer::Restores => writer.name(),
     });
-    format!("only {} may write it", Vec::from_iter(writers).join(" and "))
+    format!("only {} may write it", Vec::from_iter(writers.rev()).join(" and "))
 }
