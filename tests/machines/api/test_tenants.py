@@ -6,7 +6,7 @@ from pathlib import Path
 
 from backups.test_restore_live import in_namespace
 from deploys.test_compose_lifecycle import Project, service
-from harness.bench import Cluster, wait_until, web_pod
+from harness.bench import Cluster, wait_until, web_pod, workload
 from volumes.test_volumes import claim
 
 BACKUP = "/var/lib/backup.tar.gz"
@@ -88,3 +88,11 @@ def test_an_editors_objects_neither_exhaust_a_server_nor_hide_its_problems(bench
     cluster["a1"].power_off()
     wait_until("the machine's loss is exported", lambda: has_series("MachineLost"))
     assert peak_mib() - before < 150
+
+    # Each replica counts as 6.3 MiB, and a controller creates up to 20 of that length at once.
+    large = web_pod(nodeSelector={"no": "node"})
+    large["containers"][0]["args"] = ["," * 200_000]
+    create("ReplicaSet", workload("Deployment", "large", large, replicas=1000)["spec"], version="apps/v1")
+    [rejection, *_] = wait_until("further replicas are rejected", lambda: cluster.events("FailedCreate"))
+    assert "may have 64 MiB together" in rejection["message"]
+    assert 10 <= len(cluster.pods("large")) <= 30

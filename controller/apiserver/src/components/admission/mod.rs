@@ -10,6 +10,7 @@ mod classes;
 mod escalation;
 pub mod host_claims;
 pub mod key_writers;
+mod large_pods;
 mod limits;
 mod list_limits;
 mod namespace;
@@ -150,6 +151,7 @@ impl Admission<'_> {
     pub async fn check_builtin_rules(&mut self, object: &Value) -> Result<(), Status> {
         skiff_objects::size::check(object, self.old)?;
         list_limits::check(self, object)?;
+        large_pods::check(self, object).await?;
         namespace::protect_system_namespaces(self)?;
         node::restrict(self, object).await?;
         limits::check(self, object).await?;
