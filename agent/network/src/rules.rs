@@ -226,6 +226,12 @@ impl ServiceState {
         })
     }
 
+    /// The node ports of the load balancers that use one of these addresses, each with the Service's own port.
+    pub(crate) fn node_ports_beside(&self, node_ips: &[IpAddr]) -> BTreeMap<u16, u16> {
+        let on_node = self.ports.iter().filter(|(_, port)| port.balancer_ips.iter().any(|ip| node_ips.contains(ip)));
+        on_node.filter_map(|(key, port)| Some((port.node_port?, key.port))).collect()
+    }
+
     /// By how much the number of uses of each cluster IP differs in `newer`.
     pub(crate) fn cluster_ip_changes(&self, newer: &ServiceState) -> BTreeMap<IpAddr, isize> {
         fn signed<'a, K, V>(difference: DiffItem<'a, 'a, K, V>) -> Vec<(&'a V, isize)> {

@@ -10,6 +10,7 @@ from network.test_network import NODE_PORT, WEB, installed, is_blocked, pod_on, 
 from network.test_outsiders import pod_address
 
 BALANCER = 5432
+BALANCERS_NODE_PORT = 31432
 HOST_PORT = 8080
 ALL = {BALANCER, NODE_PORT, HOST_PORT}
 
@@ -31,11 +32,13 @@ def cluster(module_bench):
 
     pod = web_pod(nodeName="a1")
     pod["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": HOST_PORT}]
-    ports = [{"port": BALANCER, "targetPort": 8080, "nodePort": NODE_PORT}]
+    ports = [{"port": BALANCER, "targetPort": 8080, "nodePort": BALANCERS_NODE_PORT}]
+    other = {"selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": NODE_PORT}]}
     cluster.apply(
         workload("Deployment", "web", pod),
         workload("Deployment", "web-client", web_pod(nodeName="s1")),
         service("web", WEB, type="LoadBalancer", ports=ports, ipFamilyPolicy="RequireDualStack"),
+        service("other", "10.43.0.103", type="NodePort", ipFamilyPolicy="RequireDualStack", **other),
     )
     cluster.wait_for_pods(2)
     wait_until_closed(cluster, set())
@@ -77,6 +80,8 @@ def test_ufw_closes_a_port_or_status_reports_it(cluster, a1):
         a1.sh(f"ufw deny {BALANCER}; ufw limit {NODE_PORT}/tcp; ufw --force enable")
         wait_until_closed(cluster, {BALANCER})
         wait_until_closed(cluster, {BALANCER}, "fd29::12")
+        assert is_blocked(cluster.bench.pid, a1.address, BALANCERS_NODE_PORT)
+        wait_until("a pod reaches it", lambda: not is_blocked(pod_on(cluster["s1"]), a1.address, BALANCERS_NODE_PORT))
 
         wait_until("the rate limit is reported", lambda: problems(cluster))
         status = cluster["s1"].skiff("status", check=False).stdout

@@ -108,6 +108,7 @@ fn scope(Inner { config, routing, desired, .. }: &Inner) -> Scope {
             .map(|port| (port.protocol, port.host_port))
             .chain(desired.services.published_ports())
             .collect(),
+        node_ports: desired.services.node_ports_beside(&config.node_ips),
         has_plugins: config.plugins,
     }
 }

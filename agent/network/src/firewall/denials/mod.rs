@@ -123,6 +123,13 @@ pub fn enforcement(chains: &[HostChain], scope: &Scope, may_accept: bool) -> BTr
             .entry(chain.family)
             .or_insert_with(|| Enforcement { scope: scope.clone(), ..Enforcement::default() });
         let steps = plan::enforced(&chain.steps, chain.hook);
+
+        // As a copy of its own, an exception for the one port cannot override a denial of the other.
+        let mut with_node_ports = steps.clone();
+        plan::add_node_ports(&mut with_node_ports, &scope.node_ports);
+        if with_node_ports != steps {
+            entry.copies.push((chain.hook, with_node_ports));
+        }
         if !steps.is_empty() {
             entry.copies.push((chain.hook, steps));
         }

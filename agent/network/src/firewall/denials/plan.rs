@@ -6,6 +6,8 @@
 use super::rule::{Action, Chains, Condition, Field, Rule};
 use crate::config::Protocol;
 use crate::firewall::placement::Hook;
+use crate::values::Values;
+use std::collections::BTreeMap;
 
 /// The kernel allows 16 nested chains, and Skiff's table needs two for itself.
 const DEPTH_MAX: usize = 13;
@@ -173,6 +175,22 @@ pub fn enforced(steps: &[Step], hook: Hook) -> Vec<Step> {
     retain(&mut steps, hook == Hook::Input);
     trim(&mut steps);
     steps
+}
+
+/// Makes each step for a load balancer's port also match its node port, of which the owner may not know.
+pub fn add_node_ports(steps: &mut [Step], node_ports: &BTreeMap<u16, u16>) {
+    for step in steps {
+        for condition in &mut step.conditions {
+            if let Condition::In(Field::Port, ports) = condition {
+                let further = node_ports.iter().filter(|(_, port)| ports.contains(u128::from(**port)));
+                let further = further.map(|(node_port, _)| (u128::from(*node_port), u128::from(*node_port)));
+                *ports = Values::new(2, further.chain(ports.intervals().iter().copied()));
+            }
+        }
+        if let Outcome::Enter(inner) = &mut step.outcome {
+            add_node_ports(inner, node_ports);
+        }
+    }
 }
 
 /// The conditions of each denial, with those of the jumps that lead to it.

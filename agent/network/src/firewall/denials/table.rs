@@ -13,7 +13,7 @@ use crate::values::Values;
 use crate::{layout, pods};
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::{self, Batch, Chain, Expr, Kind, Load, REG_1, Verdict};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The addresses and ports of the cluster that decide where a denial applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub struct Scope {
     /// Those ranges and the nodes. A pod's connection to another node has its own node's address.
     pub insiders: Vec<Cidr>,
     pub published: BTreeSet<(Protocol, u16)>,
+    /// The node ports that lead to the same pods as another port of this node, with that port.
+    pub node_ports: BTreeMap<u16, u16>,
     /// CNI plugins may enforce policies in forward chains, so those are not interpreted.
     pub has_plugins: bool,
 }
