@@ -213,6 +213,7 @@ def test_purge_spares_mounts_other_files_and_the_local_cluster(bench):
     machine = bench.boot("s1", SystemdMachine)
     machine.run("nft", FIREWALL)
     machine.sh("mkdir -p /srv/share /var/lib/old; echo mine | tee /srv/share/file >/var/lib/old/photos.tar.gz")
+    machine.sh("touch /var/lib/old/.former-name.unfinished")
     machine.skiff("install", "server", "--backup-dir", "/var/lib/old", "--backup-interval", "1s")
     run_pods(machine, 1)
     wait_until("a backup exists", lambda: len(list((machine.var_lib / "old").glob("*.tar.gz"))) > 1)

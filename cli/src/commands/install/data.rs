@@ -153,7 +153,8 @@ impl Data {
         } else if self.purges_backups()? {
             let repositories = self.backup_dir.join(skiff_backup::REPOSITORIES);
             let owners = entries(&repositories).into_iter().filter(|dir| is_repository_owner(dir));
-            owners.chain(self.backups()).try_for_each(|path| Remover::new(&[])?.remove(&path))?;
+            let partial = entries(&self.backup_dir).into_iter().filter(|file| is_unfinished_backup(file));
+            owners.chain(partial).chain(self.backups()).try_for_each(|path| Remover::new(&[])?.remove(&path))?;
             remove_if_empty(&repositories);
             remove_if_empty(&self.backup_dir);
         }
@@ -231,6 +232,12 @@ impl Data {
         }
         paths
     }
+}
+
+/// A server that stops during a backup leaves `.NAME.unfinished`.
+fn is_unfinished_backup(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') && name.ends_with(".unfinished") && file.is_file()
 }
 
 /// Whether a server gave a file this name, which ends in `-20260131T120000Z.tar.gz`. The folder may hold other files.
