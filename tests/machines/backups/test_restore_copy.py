@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 
 import pytest
 
@@ -48,7 +49,7 @@ def in_copy(project, name, script):
 
 def test_a_copy_takes_neither_the_site_nor_the_folder(bench):
     cluster = Cluster(bench, agents=0)
-    production = site("shop.example", 8000, environment={"MAIL": "real"})
+    production = site("shop.example", 8000, environment={"MAIL": "smtp://web.shop"})
     shop = Project(cluster, "shop", {"web": production}, volumes={"uploads": {"name": "files"}})
     shop.write("data/index.html", "yesterday")
     shop("up")
@@ -59,7 +60,7 @@ def test_a_copy_takes_neither_the_site_nor_the_folder(bench):
 
     output = restore(cluster, *COPY)
     assert "left out the host shop.example" in output and "left out port 8000" in output
-    assert "`skiff compose -p staging up`" in output
+    assert "`skiff compose -p staging up`" in output and "web.shop still leads to the original" in output
     found = wait_until("the copy runs", lambda: in_copy(shop, "web", "cat /uploads/a /data/index.html"))
     assert found == "photo\nyesterday"
     assert cluster["s1"].sh("stat -c %a /var/lib/skiff-copies").stdout == "700\n"
@@ -107,7 +108,10 @@ def test_a_copy_stays_apart_on_later_days(bench):
     assert "left out the shared network proxy" in output and "`skiff compose -p staging start batch`" in output
     wait_until("the copy runs", lambda: in_copy(shop, "reader", "wget -qO- web:8080; echo b >>/app.ini") == "monday")
     assert (shop.dir / "app.ini").read_text() == "a"
-    assert "create" not in restore(cluster, *COPY)
+    repeated = restore(cluster, *COPY)
+    assert "create" not in repeated and "suspended" not in repeated and "already has keep their hosts" in repeated
+    advice = re.search(r"(--volume shop/\S+ --name staging/\S+) replaces", repeated)[1].split()
+    assert advice[-1] in restore(cluster, FILE, *advice, "--dry-run")
     shop("-n", "staging", "start", "batch")
     assert in_copy(shop, "batch", "echo runs") == "runs"
 

@@ -10,6 +10,7 @@ mod lineage;
 mod note;
 mod pods;
 mod project;
+mod references;
 #[cfg(test)]
 mod tests;
 
@@ -19,3 +20,4 @@ pub use lineage::{Lineage, Occasion, Restraint};
 pub use note::Note;
 pub use pods::written_folders;
 pub use project::{claims_in, is_project_state, rename_project};
+pub use references::references;

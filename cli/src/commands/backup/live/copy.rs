@@ -1,5 +1,6 @@
 //! Turns the objects and folders of a namespace into those of its copy. [`skiff_compose::inert`] decides about each.
 
+use super::plan::Plan;
 use super::saved::Saved;
 use crate::commands::compose::lineage;
 use crate::commands::shared::{encode, is_missing};
@@ -20,8 +21,10 @@ pub struct NamespaceCopy {
     original: String,
     /// The copy's paths for the backup's folders.
     folders: Vec<PathBuf>,
-    /// How it differs from the original.
-    lines: Vec<String>,
+    /// The original's Services, as `SERVICE.NAMESPACE`.
+    services: BTreeSet<String>,
+    /// How it differs from the original. Each line has the UID of its object in the backup, if it is about one.
+    lines: Vec<(String, String)>,
     has_folders: bool,
 }
 
@@ -92,8 +95,10 @@ impl NamespaceCopy {
         lineage.add_claims(live.claims);
 
         let restraint = Restraint { namespace: name.into(), lineage, occasion: Occasion::Restore };
+        let services = objects.iter().filter(|saved| saved.is("", "services"));
+        let services = services.map(|saved| format!("{}.{original}", saved.key.name)).collect();
         let mut copy =
-            NamespaceCopy { restraint, original, folders: Vec::new(), lines: Vec::new(), has_folders: false };
+            NamespaceCopy { restraint, original, services, folders: Vec::new(), lines: Vec::new(), has_folders: false };
         backup.summary.folders.retain_mut(|volume| copy.move_folder(volume));
         copy.convert_all(objects)?;
         Ok(Some(copy))
@@ -122,7 +127,11 @@ impl NamespaceCopy {
 
         let custom: BTreeSet<_> =
             objects.iter().filter(|saved| saved.is_custom()).map(|saved| meta::kind(&saved.object)).collect();
-        self.lines.extend(custom.iter().map(|kind| format!("{kind}: copied, and its operator decides what it claims")));
+        self.lines.extend(
+            custom
+                .iter()
+                .map(|kind| (String::new(), format!("{kind}: copied, and its operator decides what it claims"))),
+        );
 
         let key = Key::new(&self.restraint.namespace, Lineage::NAME);
         objects.push(Saved::config_map(self.restraint.lineage.to_config_map()?, key));
@@ -153,24 +162,38 @@ impl NamespaceCopy {
         }
 
         let verdict = inert::make_inert(object, &self.restraint);
-        self.lines.extend(verdict.lines(object, name));
+        let mut lines = verdict.lines(object, name);
         for note in &verdict.notes {
             if let Note::OwnFolder { original, own } = note
                 && !self.folders.iter().any(|folder| own.starts_with(folder))
             {
                 self.has_folders = true;
-                self.lines.push(format!("the backup lacks {}, so {} starts empty", original.display(), own.display()));
+                lines.push(format!("the backup lacks {}, so {} starts empty", original.display(), own.display()));
             }
         }
+
+        if !verdict.is_left_out {
+            for host in inert::references(object, &self.services) {
+                let subject = format!("{} {}", meta::kind(object), meta::name(object));
+                lines.push(format!("{subject}: WARNING: {host} still leads to the original; change it in the copy"));
+            }
+        }
+
+        self.lines.extend(lines.into_iter().map(|line| (meta::uid(object).to_owned(), line)));
         Ok(!verdict.is_left_out)
     }
 
-    pub fn print(&self) {
+    pub fn print(&self, plan: &Plan<'_>) {
         let NamespaceCopy { original, restraint, .. } = self;
         let name = &restraint.namespace;
 
-        outln!("{name} is a copy, and takes no host, port, folder or network from {original}");
-        for line in &self.lines {
+        if plan.existing.is_empty() {
+            outln!("{name} is a copy, and takes no host, port, folder or network from {original}");
+        } else {
+            outln!("the objects that {name} already has keep their hosts, ports, folders and schedules");
+            outln!("what this restore adds is a copy, and takes none from {original}");
+        }
+        for (_, line) in self.lines.iter().filter(|(uid, _)| uid.is_empty() || !plan.existing.contains_key(&**uid)) {
             outln!("  {}", line.one_line());
         }
 

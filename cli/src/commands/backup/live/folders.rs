@@ -270,6 +270,9 @@ impl std::fmt::Display for FolderPlan<'_> {
         let copy = self.copy;
         let torn = if copy.copy == VolumeCopy::WhileInUse { ", from a copy that is not consistent" } else { "" };
         match self.step {
+            Step::Keep if self.folder.path.starts_with(skiff_folders::COPIES) => {
+                write!(f, "keep the folder {copy}; for other data, delete the copy's namespace and restore it again")
+            }
             Step::Keep => write!(f, "keep the folder {copy}; --volume replaces a folder's data"),
             Step::Restore => write!(f, "restore the folder {copy}{torn}"),
             Step::Replace => {

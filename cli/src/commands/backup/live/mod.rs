@@ -111,7 +111,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let steps = folders.iter().fold(plan.to_string(), |steps, folder| format!("{steps}  {folder}\n"));
     outln!("from the backup of {:.0}:\n{}", backup.manifest.created, steps.trim_end());
     if let Some(copy) = &copy {
-        copy.print();
+        copy.print(&plan);
     }
     if volumes.is_empty() {
         warn_of_other_data(&backup, &api.namespace, keeps_folders);

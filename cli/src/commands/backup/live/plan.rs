@@ -192,14 +192,23 @@ impl std::fmt::Display for Plan<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.missing.iter().try_for_each(|object| writeln!(f, "  create the {object}"))?;
 
-        for Claim { saved: Saved { key, .. }, action, .. } in &self.claims {
+        for Claim { saved, action, .. } in &self.claims {
+            let key = &saved.key;
+            // Without `--name`, the data of the original would be replaced.
+            let flags = match saved.is_renamed() {
+                true => {
+                    format!("--volume {}/{} --name {key}", meta::namespace(&saved.object), meta::name(&saved.object))
+                }
+                false => "--volume".into(),
+            };
+
             match action {
-                ClaimAction::Keep => writeln!(f, "  keep the data of {key}; --volume replaces a claim's data")?,
+                ClaimAction::Keep => writeln!(f, "  keep the data of {key}; {flags} replaces a claim's data")?,
                 ClaimAction::LeaveUnbound => {}
                 ClaimAction::Rebind(volume) => writeln!(f, "  bind {key} to its retained volume {volume}")?,
                 ClaimAction::Wait(_) => writeln!(
                     f,
-                    "  leave {key} without data; its pods wait until you restore it with --volume from another \
+                    "  leave {key} without data; its pods wait until you restore it with {flags} from another \
                      backup, or delete it"
                 )?,
                 ClaimAction::Restore(restore) => writeln!(f, "  {restore}")?,
