@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import re
 
 import pytest
 
@@ -110,8 +109,7 @@ def test_a_copy_stays_apart_on_later_days(bench):
     assert (shop.dir / "app.ini").read_text() == "a"
     repeated = restore(cluster, *COPY)
     assert "create" not in repeated and "suspended" not in repeated and "already has keep their hosts" in repeated
-    advice = re.search(r"(--volume shop/\S+ --name staging/\S+) replaces", repeated)[1].split()
-    assert advice[-1] in restore(cluster, FILE, *advice, "--dry-run")
+    assert "--volume" not in repeated and "keep the data of staging/shop-files; for other data, delete" in repeated
     shop("-n", "staging", "start", "batch")
     assert in_copy(shop, "batch", "echo runs") == "runs"
 

@@ -203,6 +203,9 @@ impl std::fmt::Display for Plan<'_> {
             };
 
             match action {
+                ClaimAction::Keep if saved.is_renamed() => {
+                    writeln!(f, "  keep the data of {key}; for other data, delete it and restore it again")?
+                }
                 ClaimAction::Keep => writeln!(f, "  keep the data of {key}; {flags} replaces a claim's data")?,
                 ClaimAction::LeaveUnbound => {}
                 ClaimAction::Rebind(volume) => writeln!(f, "  bind {key} to its retained volume {volume}")?,
