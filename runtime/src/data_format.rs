@@ -4,8 +4,9 @@
 //! upgraded by adding it. Raise [`CURRENT`] with any change that an earlier release would misread.
 
 use crate::error::{Context, Error, Result, on};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use skiff_base::atomic::{AtomicFile, Durability};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 /// The format that this release writes, and the newest that it reads.
@@ -47,12 +48,8 @@ pub fn mark(dir: &Path) -> Result<()> {
 
     let write = || -> io::Result<()> {
         let _lock = crate::owned::lock_dir(dir)?;
-        let temp_path = dir.join(UNFINISHED);
-        let mut file = File::create(&temp_path)?;
-        file.write_all(format!("{CURRENT}\n").as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temp_path, dir.join(FILE))?;
-        File::open(dir)?.sync_all()
+        let text = format!("{CURRENT}\n");
+        AtomicFile::new(&dir.join(FILE), Durability::Durable).via(dir.join(UNFINISHED)).write(text.as_bytes())
     };
     match write() {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),

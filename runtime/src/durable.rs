@@ -1,9 +1,10 @@
 //! Helpers for records of where data lives: files that survive a power cut, and the mount that holds a path.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
+use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_base::mountinfo;
+pub use skiff_base::mountinfo::unescape as unescape_mount_path;
+use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 /// Replaces a private file atomically, and syncs it and its directory. A file must have one writer at a time.
@@ -12,11 +13,7 @@ use std::path::{Path, PathBuf};
 /// As for [`fs::write`].
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let unfinished = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
-    crate::private::write(&unfinished, bytes)?;
-    File::open(&unfinished)?.sync_all()?;
-
-    fs::rename(&unfinished, path)?;
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    AtomicFile::new(path, Durability::Durable).via(unfinished).mode(0o600).write(bytes)
 }
 
 /// Returns the text of a file, or `None` if it does not exist.
@@ -47,21 +44,5 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// The path does not exist, or the mount table cannot be read.
 pub fn mount_point(path: &Path) -> io::Result<PathBuf> {
     let path = path.canonicalize()?;
-    Ok(innermost_mount(&fs::read("/proc/self/mountinfo")?, &path))
-}
-
-fn innermost_mount(table: &[u8], path: &Path) -> PathBuf {
-    let fields = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-    fields.map(unescape_mount_path).filter(|point| path.starts_with(point)).max().unwrap_or("/".into())
-}
-
-/// Decodes a path of proc_pid_mountinfo(5), in which the kernel writes white space and backslashes as `\ooo`.
-pub fn unescape_mount_path(field: &[u8]) -> PathBuf {
-    let mut parts = field.split(|byte| *byte == b'\\');
-    let mut path = parts.next().unwrap_or_default().to_vec();
-    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        path.push(digits.iter().fold(0, |byte: u8, digit| byte << 3 | digit & 7));
-        path.extend(rest);
-    }
-    OsString::from_vec(path).into()
+    Ok(mountinfo::covering(&mountinfo::read()?, &path).map_or("/".into(), |mount| mount.point.clone()))
 }

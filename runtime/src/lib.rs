@@ -57,11 +57,10 @@ mod overlay;
 pub mod owned;
 pub mod private;
 mod profile;
-mod signal;
 pub mod spec;
 mod sys;
 pub mod sysctl;
-pub mod text;
+pub use skiff_base::text;
 mod trash;
 mod wire;
 
@@ -73,7 +72,7 @@ pub use error::{Error, Result};
 pub use helper::{maybe_run_helper, restricted_calls};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
-pub use signal::signal_number;
+pub use skiff_base::signal::signal_number;
 pub use skiff_tree::remove_dir_all;
 pub use spec::{
     ContainerSpec, ContainerState, DetailedStats, Device, ExecSpec, Hook, HookStage, LeaseState, LogSpec, Mount, Phase,

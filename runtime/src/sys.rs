@@ -2,6 +2,7 @@
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
+use skiff_base::mountinfo;
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
@@ -283,12 +284,7 @@ pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
         stat.stx_mnt_id
     };
 
-    let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
-    // proc_pid_mountinfo(5): id, parent, device, root, mount point, options, then optional fields up to a dash.
-    let line = mounts.lines().find(|line| line.split(' ').next() == Some(&mount_id.to_string()));
-    Ok(line.is_some_and(|line| {
-        line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:"))
-    }))
+    Ok(mountinfo::read_for_thread()?.iter().any(|mount| mount.id == mount_id && mount.is_shared))
 }
 
 /// Whether a descriptor is on procfs.

@@ -3,8 +3,9 @@
 
 use crate::pb::Allocation;
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 /// Identifies a container across restarts.
@@ -52,13 +53,8 @@ impl Ledger {
     }
 
     pub fn save(&self, file: &Path) -> io::Result<()> {
-        let temp_path = file.with_extension("new");
-        let mut temp_file = std::fs::File::create(&temp_path)?;
-        temp_file.write_all(&skiff_json::to_vec(self)?)?;
-        temp_file.sync_all()?;
-        std::fs::rename(temp_path, file)?;
         // If a power failure lost a resource name, containers that request it would start without devices.
-        std::fs::File::open(file.parent().unwrap_or(file))?.sync_all()
+        AtomicFile::new(file, Durability::Durable).write(&skiff_json::to_vec(self)?)
     }
 
     pub fn candidates(&self, pod: &str, resource: &str, healthy: &BTreeSet<String>) -> Candidates {

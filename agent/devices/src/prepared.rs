@@ -3,12 +3,13 @@
 
 use crate::pb::dra::{Claim, Device};
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_json::Value;
 use skiff_objects::devices::{DeviceId, allocated_devices, is_reserved};
 use skiff_types::meta;
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 /// The part of one pod's claim that belongs to one driver.
@@ -89,12 +90,7 @@ pub fn load(file: &Path) -> io::Result<Vec<PreparedClaim>> {
 }
 
 pub fn save(file: &Path, claims: &[PreparedClaim]) -> io::Result<()> {
-    let temp_path = file.with_extension("new");
-    let mut temp_file = File::create(&temp_path)?;
-    temp_file.write_all(&skiff_json::to_vec(claims)?)?;
-    temp_file.sync_all()?;
-    fs::rename(temp_path, file)?;
-    File::open(file.parent().unwrap_or(file))?.sync_all()
+    AtomicFile::new(file, Durability::Durable).write(&skiff_json::to_vec(claims)?)
 }
 
 #[cfg(test)]

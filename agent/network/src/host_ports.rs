@@ -2,6 +2,7 @@
 
 use crate::config::HostPort;
 use anyhow::{Context, Result};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -17,8 +18,7 @@ pub fn save(dir: &Path, host_ports: &BTreeMap<&String, &Vec<HostPort>>) -> Resul
     let temp_path = file.with_extension("json.new");
     let write = || {
         std::fs::create_dir_all(dir)?;
-        std::fs::write(&temp_path, skiff_json::to_vec(host_ports)?)?;
-        std::fs::rename(&temp_path, &file)
+        AtomicFile::new(&file, Durability::Unsynced).via(temp_path).write(&skiff_json::to_vec(host_ports)?)
     };
     write().with_context(|| format!("write the record of host ports {}", file.display()))
 }

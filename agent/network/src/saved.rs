@@ -3,6 +3,7 @@
 
 use crate::{layout, policies};
 use anyhow::{Context as _, Result};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_netlink::nft::{Batch, Family, Nft, Table};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -32,9 +33,8 @@ impl Copies {
     /// The files are not synced: they matter only while the pods run.
     pub fn write(self) -> Result<()> {
         self.0.into_iter().try_for_each(|(file, contents)| {
-            let temp_path = file.with_extension("new");
             let written = match contents {
-                Some(bytes) => std::fs::write(&temp_path, bytes).and_then(|()| std::fs::rename(&temp_path, &file)),
+                Some(bytes) => AtomicFile::new(&file, Durability::Unsynced).write(&bytes),
                 None => std::fs::remove_file(&file),
             };
             let written =

@@ -234,7 +234,7 @@ impl Machine {
             "nodeInfo": {
                 "architecture": arch, "operatingSystem": "linux", "osImage": self.os, "kernelVersion": self.kernel,
                 "bootID": self.boot_id, "machineID": self.machine_id, "systemUUID": self.machine_id,
-                "containerRuntimeVersion": format!("skiff://{}", skiff_daemon::process::version()),
+                "containerRuntimeVersion": format!("skiff://{}", skiff_base::version::version()),
                 "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             },
             "daemonEndpoints": {"kubeletEndpoint": {"Port": state.kubelet_port}},

@@ -3,6 +3,7 @@
 
 use crate::context::{Context, PodsConfig};
 use crate::storage::exposed;
+use skiff_base::mountinfo::{self, Mount};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -57,10 +58,10 @@ pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
         }
     };
 
-    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return };
-    let mounts = String::from_utf8_lossy(&mounts);
+    let Ok(mounts) = mountinfo::read() else { return };
     for dir in dirs {
-        if mounts.contains(&*dir.file_name().unwrap_or_default().to_string_lossy()) {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        if mounts.iter().any(|mount| involves(mount, &name)) {
             tracing::warn!(dir = %dir.display(), "not removing orphaned pod directory while it contains mounts");
         } else if let Err(error) = remove(dir) {
             tracing::warn!(dir = %dir.display(), "failed to remove orphaned pod directory: {error}");
@@ -68,4 +69,10 @@ pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
             tracing::info!(dir = %dir.display(), "deleted a pod's directory: the pod is not assigned to this node");
         }
     }
+}
+
+/// Whether a directory is the target of a mount, its source, or a layer of an overlay.
+fn involves(mount: &Mount, dir_name: &str) -> bool {
+    [&mount.point, &mount.root].iter().any(|path| path.to_string_lossy().contains(dir_name))
+        || mount.super_options.contains(dir_name)
 }

@@ -4,6 +4,7 @@
 use crate::error::VolumeError;
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
+use skiff_base::mountinfo;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -32,7 +33,7 @@ impl KubeletDir {
         let share = || -> io::Result<()> {
             let dir = self.0.canonicalize()?;
             let no_value = None::<&str>;
-            let containing_mount = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
+            let containing_mount = mount_of(&mountinfo::read()?, &dir);
             if !containing_mount.is_shared {
                 if !containing_mount.is_at_path {
                     mount(Some(&dir), &dir, no_value, MsFlags::MS_BIND | MsFlags::MS_REC, no_value)?;
@@ -71,7 +72,7 @@ pub fn is_mounted(path: &Path) -> Result<bool, VolumeError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         dir => dir.map_err(fail)?.join(path.file_name().unwrap_or_default()),
     };
-    Ok(mount_of(&fs::read("/proc/self/mountinfo").map_err(fail)?, &path).is_at_path)
+    Ok(mount_of(&mountinfo::read().map_err(fail)?, &path).is_at_path)
 }
 
 /// Runs blocking file system work off the executor.
@@ -87,17 +88,10 @@ struct Mount {
     is_shared: bool,
 }
 
-/// The mount that contains a path, from a proc_pid_mountinfo(5) table.
-fn mount_of(table: &[u8], path: &Path) -> Mount {
-    let table = String::from_utf8_lossy(table);
-    let containing = table.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(4);
-        let mount_point = fields.next()?.replace("\\040", " ");
-        let is_shared = fields.take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
-        path.starts_with(&mount_point)
-            .then(|| (mount_point.len(), Mount { is_at_path: path == Path::new(&mount_point), is_shared }))
-    });
-    containing.max_by_key(|(length, _)| *length).unwrap_or_default().1
+/// The mount that contains a path.
+fn mount_of(table: &[mountinfo::Mount], path: &Path) -> Mount {
+    let containing = mountinfo::covering(table, path);
+    containing.map(|mount| Mount { is_at_path: mount.point == path, is_shared: mount.is_shared }).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -109,7 +103,7 @@ mod tests {
         let table = b"1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 8:2 / /a\\040b rw shared:2 - ext4 b rw\n3 2 8:3 / /a\\040b rw - nfs shared:/ rw";
 
         for (path, expected) in [("/a bc", (false, true)), ("/a b", (true, false)), ("/a b/c", (false, false))] {
-            let found = mount_of(table, Path::new(path));
+            let found = mount_of(&mountinfo::parse(table), Path::new(path));
             assert_eq!((found.is_at_path, found.is_shared), expected, "{path}");
         }
     }

@@ -5,10 +5,11 @@ use crate::error::VolumeError;
 use crate::paths::{create_dir, run_blocking};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_csi::convert::hash;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 
 /// One volume of one pod. It contains no secrets.
@@ -83,11 +84,7 @@ impl MountRecords {
         let owned_record = record.clone();
         let write = move || -> io::Result<()> {
             let path = dir.join(hash(&[&owned_record.target]));
-            let mut file = File::create(path.with_extension("new"))?;
-            file.write_all(&skiff_json::to_vec(&owned_record)?)?;
-            file.sync_all()?;
-            fs::rename(path.with_extension("new"), path)?;
-            File::open(&dir)?.sync_all()
+            AtomicFile::new(&path, Durability::Durable).write(&skiff_json::to_vec(&owned_record)?)
         };
         run_blocking(move || write().map_err(VolumeError::WriteRecord)).await?;
 

@@ -178,13 +178,13 @@ fn with_env_files(outer: &Variables, files: &[PathBuf], dir: &Path) -> anyhow::R
 }
 
 fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
-    let text = skiff_runtime::text::read(file).with_context(|| format!("reading {}", file.display()))?;
+    let text = skiff_base::text::read(file).with_context(|| format!("reading {}", file.display()))?;
     parse_text(file, &text).map_err(|error| blame_false_space(file, error))
 }
 
 /// Puts an invisible character of the file before an error that it has probably caused.
 fn blame_false_space(file: &Path, error: anyhow::Error) -> anyhow::Error {
-    match skiff_runtime::text::read(file).ok().and_then(|text| skiff_types::invisible::find_false_space(&text)) {
+    match skiff_base::text::read(file).ok().and_then(|text| skiff_types::invisible::find_false_space(&text)) {
         Some(found) => anyhow!("{}:{}: {found}\n{error:#}", file.display(), found.line),
         None => error,
     }

@@ -9,9 +9,11 @@ use crate::publish::PublishedPort;
 use crate::spec::SupervisorSpec;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_base::mountinfo;
 use skiff_runtime::data_format;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// The supervisor's socket.
@@ -161,14 +163,8 @@ impl Folder {
             return Ok(());
         }
 
-        let write = || -> io::Result<()> {
-            let mut temp_file = File::create(&temp_path)?;
-            temp_file.write_all(&bytes)?;
-            temp_file.sync_all()?;
-            fs::rename(&temp_path, &file)?;
-            File::open(&self.dir)?.sync_all()
-        };
-        write().with_context(|| format!("write {}", file.display()))
+        let written = AtomicFile::new(&file, Durability::Durable).via(temp_path).write(&bytes);
+        written.with_context(|| format!("write {}", file.display()))
     }
 
     /// Deletes the files of a stopped cluster. Returns the names of the remaining entries.
@@ -264,10 +260,9 @@ fn entries(dir: &Path) -> Vec<String> {
 /// The cluster's mounts were released with its mount namespace, so any remaining mount exposes the user's files.
 fn reject_mounts(dir: &Path) -> Result<()> {
     let Ok(dir) = dir.canonicalize() else { return Ok(()) };
-    let mounts = fs::read("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
-    for point in String::from_utf8_lossy(&mounts).lines().filter_map(|line| line.split(' ').nth(4)) {
-        let point = point.replace("\\040", " ");
-        if Path::new(&point).starts_with(&dir) {
+    for mount in mountinfo::read().context("read the mount table")? {
+        if mount.point.starts_with(&dir) {
+            let point = mount.point.display();
             bail!("{point} is a mount point among the cluster's files; unmount it and run `skiff down` again");
         }
     }

@@ -4,6 +4,7 @@ use crate::read_back::digest_of;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
@@ -146,12 +147,8 @@ impl NewFile {
     }
 
     pub fn finish(self, path: &Path) -> anyhow::Result<()> {
-        let rename = || {
-            self.file.sync_all()?;
-            std::fs::rename(&self.unfinished, path)?;
-            File::open(self.unfinished.parent().unwrap_or(path))?.sync_all()
-        };
-        rename().with_context(|| format!("writing {}", path.display()))
+        let replacement = AtomicFile::new(path, Durability::Durable).via(self.unfinished.clone());
+        replacement.commit(&self.file).with_context(|| format!("writing {}", path.display()))
     }
 }
 

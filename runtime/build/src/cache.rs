@@ -10,6 +10,7 @@ use crate::state::RunStep;
 use crate::tree::{Kind, Source};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::LayerRecord;
 use std::fs::{self, File};
@@ -148,10 +149,7 @@ impl Cache {
     pub fn put(&self, key: &str, entry: &CacheEntry) -> Result<()> {
         let path = self.dir.join(key);
         let temp_path = self.dir.join(format!("{key}.{}", std::process::id()));
-        let write = || -> io::Result<()> {
-            fs::write(&temp_path, serde_json::to_vec(entry)?)?;
-            fs::rename(&temp_path, &path)
-        };
+        let write = || AtomicFile::new(&path, Durability::Unsynced).via(temp_path).write(&serde_json::to_vec(entry)?);
         write().map_err(Error::io("write", &path))
     }
 

@@ -5,6 +5,7 @@
 
 use crate::error::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -87,7 +88,7 @@ impl DigestCache {
         }
 
         let temp_path = file.with_extension(std::process::id().to_string());
-        fs::write(&temp_path, bytes).and_then(|()| fs::rename(&temp_path, file)).map_err(Error::io("write", file))
+        AtomicFile::new(file, Durability::Unsynced).via(temp_path).write(&bytes).map_err(Error::io("write", file))
     }
 }
 

@@ -8,8 +8,8 @@ use crate::dockerfile::{Command, Copy, Healthcheck, HereDocument, Instruction, K
 use crate::error::{Error, Result};
 use crate::expand::Expander;
 use serde_json::{Value, json};
+use skiff_base::signal::signal_number;
 use skiff_runtime::image::LayerRecord;
-use skiff_runtime::signal_number;
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-pub use crate::redact::redact;
+pub use skiff_base::redact::redact;
 
 /// The servers' route. `GET` returns a [`MachineReport`] for each machine. `POST PATH/{servers,nodes}/NAME` takes a
 /// [`DebugRequest`], and returns a [`ProcessReport`] for each process of that server or node.
@@ -68,7 +68,7 @@ pub fn set_arguments(arguments: &[OsString]) {
 /// Applies `request` to this process, and reports its state.
 pub async fn handle(process: &str, request: &DebugRequest) -> ProcessReport {
     let mut report =
-        ProcessReport { process: process.into(), version: process::version().into(), ..Default::default() };
+        ProcessReport { process: process.into(), version: skiff_base::version::version().into(), ..Default::default() };
 
     if let Some(filter) = request.log_filter.as_deref()
         && let Err(error) = log::set_filter(Some(filter).filter(|filter| !filter.is_empty()))
@@ -85,7 +85,7 @@ pub async fn handle(process: &str, request: &DebugRequest) -> ProcessReport {
     if request.with_log {
         let arguments = ARGUMENTS.get_or_init(|| std::env::args_os().collect());
         let arguments = arguments.iter().map(|argument| argument.to_string_lossy().into_owned());
-        report.arguments = crate::redact::redact_arguments(arguments);
+        report.arguments = skiff_base::redact::redact_arguments(arguments);
         report.log = read_log().await;
     }
     report

@@ -2,9 +2,9 @@
 //!
 //! The newest lines are also kept in memory, because stderr may lead to a terminal or a pipe that cannot be read back.
 
-use crate::escape::Escape as _;
 use crate::moved_targets::with_present_paths;
 use parking_lot::Mutex;
+use skiff_base::escape::Escape as _;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use tracing_subscriber::layer::SubscriberExt as _;

@@ -1,9 +1,10 @@
 //! Process setup: Tokio runtimes, scheduling priority and re-execution.
 
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use std::os::unix::fs::MetadataExt as _;
+pub use skiff_base::process::{binary, self_command, set_binary};
+pub use skiff_base::version::{set_version, version};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -87,43 +88,6 @@ fn set_priority(nice: i32) {
     if unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) } != 0 {
         tracing::debug!(nice, "could not change the process priority: {}", std::io::Error::last_os_error());
     }
-}
-
-/// Returns a command for the running binary, even if its file was replaced or removed.
-pub fn self_command() -> std::process::Command {
-    const RUNNING: &str = "/proc/self/exe";
-    let identity = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    // Prefer the path, because it determines the process name.
-    let installed = std::env::current_exe().ok().filter(|path| identity(path) == identity(Path::new(RUNNING)));
-    let is_replaced = installed.is_none();
-    let mut command = std::process::Command::new(installed.unwrap_or_else(|| PathBuf::from(RUNNING)));
-    if is_replaced {
-        command.arg0(std::env::args_os().next().unwrap_or_else(|| "skiff".into()));
-    }
-    command
-}
-
-static VERSION: OnceLock<&'static str> = OnceLock::new();
-
-/// Records the binary's version. Only the root package knows the commit, so that a commit rebuilds no library.
-pub fn set_version(version: &'static str) {
-    let _ = VERSION.set(version);
-}
-
-/// The binary's version and commit, such as `0.2.0+41769933`.
-pub fn version() -> &'static str {
-    VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
-}
-
-/// The path of the `skiff` binary: the running one, unless a benchmark has called [`set_binary`].
-pub fn binary() -> std::io::Result<PathBuf> {
-    BINARY.get().cloned().map_or_else(std::env::current_exe, Ok)
-}
-
-static BINARY: OnceLock<PathBuf> = OnceLock::new();
-
-pub fn set_binary(path: PathBuf) {
-    let _ = BINARY.set(path);
 }
 
 static IS_RESTART_REQUESTED: AtomicBool = AtomicBool::new(false);

@@ -13,8 +13,8 @@
 use super::layout::{LEAF, own_unified};
 use super::{Cgroup, read_keyed, write};
 use crate::error::{Context, Result, on};
-use crate::private;
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -103,8 +103,7 @@ fn save(unit: &Path, tree: &Tree) -> Result<()> {
     let temp_path = file.with_extension("tmp");
     let store = || -> io::Result<()> {
         fs::create_dir_all(SAVED_DIR)?;
-        private::write(&temp_path, &serde_json::to_vec(&merged)?)?;
-        fs::rename(&temp_path, &file)
+        AtomicFile::new(&file, Durability::Unsynced).via(temp_path).mode(0o600).write(&serde_json::to_vec(&merged)?)
     };
     store().context(on("save the limits of pods to", &file))
 }

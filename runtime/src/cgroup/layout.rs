@@ -9,6 +9,7 @@
 use super::Cgroup;
 use crate::error::{Context, Error, Result};
 use nix::unistd::{AccessFlags, access};
+use skiff_base::mountinfo::{self, Mount};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,8 +45,8 @@ impl Layout {
         })
     }
 
-    fn choose(mountinfo: &str, membership: &str, inspect: impl Fn(&Path) -> UnifiedRoot) -> Result<Layout> {
-        let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
+    fn choose(mounts: &[Mount], membership: &str, inspect: impl Fn(&Path) -> UnifiedRoot) -> Result<Layout> {
+        let mounts: Vec<CgroupMount> = mounts.iter().filter_map(CgroupMount::of).collect();
         let mut missing = Vec::new();
         if let Some(mount) = mounts.iter().find(|mount| mount.unified) {
             let root = inspect(&mount.point);
@@ -80,14 +81,14 @@ impl Layout {
 /// The directory of the caller's own cgroup in the version 2 hierarchy, if that is mounted.
 pub(super) fn own_unified() -> Result<Option<PathBuf>> {
     let (mounts, membership) = read_proc()?;
-    let mount = mounts.lines().filter_map(CgroupMount::parse).find(|mount| mount.unified);
+    let mount = mounts.iter().filter_map(CgroupMount::of).find(|mount| mount.unified);
     Ok(mount.map(|mount| mount.point.join(mount.own_cgroup(&membership, ""))))
 }
 
-fn read_proc() -> Result<(String, String)> {
-    let read = |file: &str| fs::read(file).context(|| format!("read {file}"));
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok((text(read("/proc/self/mountinfo")?), text(read("/proc/self/cgroup")?)))
+fn read_proc() -> Result<(Vec<Mount>, String)> {
+    let mounts = mountinfo::read().context(|| "read the mount table".into())?;
+    let membership = fs::read("/proc/self/cgroup").context(|| "read /proc/self/cgroup".into())?;
+    Ok((mounts, String::from_utf8_lossy(&membership).into_owned()))
 }
 
 /// Removes the systemd units at the end of a cgroup path.
@@ -117,27 +118,18 @@ fn no_cgroups_error(missing: &[&str]) -> Error {
 
 struct CgroupMount {
     unified: bool,
-    root: String,
+    root: PathBuf,
     point: PathBuf,
     options: Vec<String>,
 }
 
 impl CgroupMount {
-    /// Parses a line of /proc/self/mountinfo (proc_pid_mountinfo(5)) if it is a cgroup mount.
-    fn parse(line: &str) -> Option<CgroupMount> {
-        let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
-        let mount_fields: Vec<&str> = mount_fields.split(' ').collect();
-        let filesystem_fields: Vec<&str> = filesystem_fields.split(' ').collect();
-        let kind = *filesystem_fields.first()?;
-        if kind != "cgroup" && kind != "cgroup2" {
-            return None;
-        }
-
-        Some(CgroupMount {
-            unified: kind == "cgroup2",
-            root: (*mount_fields.get(3)?).into(),
-            point: PathBuf::from(*mount_fields.get(4)?),
-            options: filesystem_fields.get(2)?.split(',').map(str::to_owned).collect(),
+    fn of(mount: &Mount) -> Option<CgroupMount> {
+        matches!(mount.file_system.as_str(), "cgroup" | "cgroup2").then(|| CgroupMount {
+            unified: mount.file_system == "cgroup2",
+            root: mount.root.clone(),
+            point: mount.point.clone(),
+            options: mount.super_options.split(',').map(str::to_owned).collect(),
         })
     }
 
@@ -164,7 +156,8 @@ mod tests {
     const UNIFIED: &str = "26 20 0:23 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate";
 
     fn choose(mounts: &str, membership: &str, controllers: &str, is_writable: bool) -> Result<Layout> {
-        Layout::choose(mounts, membership, |_| UnifiedRoot { controllers: controllers.into(), is_writable })
+        let mounts = mountinfo::parse(mounts.as_bytes());
+        Layout::choose(&mounts, membership, |_| UnifiedRoot { controllers: controllers.into(), is_writable })
     }
 
     #[test]

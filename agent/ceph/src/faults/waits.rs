@@ -1,5 +1,6 @@
 //! Measures how long the mounted volumes have waited, from the counters of their block devices.
 
+use skiff_base::mountinfo::{self, Mount};
 use skiff_types::replicated::DRIVER;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ pub(super) struct Waits(BTreeMap<String, (Progress, Instant)>);
 impl Waits {
     /// Returns how long each image has been seen without progress.
     pub fn sample(&mut self) -> std::io::Result<BTreeMap<String, Duration>> {
-        let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?).into_owned();
+        let mounts = mountinfo::read()?;
         let devices = mounted_devices(&mounts).into_iter();
         let samples = devices.filter_map(|(image, device)| Some((image.to_owned(), read_progress(device)?)));
         Ok(self.update(samples.collect(), Instant::now()))
@@ -43,13 +44,11 @@ impl Waits {
 }
 
 /// The number of each mounted image's device. A call on the file system itself could hang.
-fn mounted_devices(mounts: &str) -> BTreeMap<&str, &str> {
+fn mounted_devices(mounts: &[Mount]) -> BTreeMap<&str, &str> {
     let directory = format!("/{DRIVER}/volumes");
-    let devices = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ');
-        let device = fields.nth(2)?;
-        let (parent, image) = fields.nth(1)?.rsplit_once('/')?;
-        parent.ends_with(&directory).then_some((image, device))
+    let devices = mounts.iter().filter_map(|mount| {
+        let (parent, image) = mount.point.to_str()?.rsplit_once('/')?;
+        parent.ends_with(&directory).then_some((image, mount.device.as_str()))
     });
     devices.collect()
 }
@@ -100,6 +99,7 @@ mod tests {
             |device: &str, point: &str| format!("36 35 {device} / /var/lib/kubelet/{point} rw - ext4 /dev/x rw\n");
         let staged = format!("plugins/{DRIVER}/volumes/data");
         let mounts = [mount("7:1", &staged), mount("7:2", &staged), mount("7:3", "pods/uid/volumes/other")].concat();
+        let mounts = mountinfo::parse(mounts.as_bytes());
 
         assert_eq!(mounted_devices(&mounts), BTreeMap::from([("data", "7:2")]));
     }

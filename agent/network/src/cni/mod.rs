@@ -12,12 +12,12 @@ use crate::pods;
 use anyhow::{Context as _, Result, ensure};
 use conflist::{ConfList, Plugin};
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_json::{Map, Value};
 use skiff_netlink::route::Rt;
 use skiff_netlink::{Cidr, netns};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write as _;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -201,12 +201,7 @@ impl CniPlugins {
     async fn save(&self, record: &AttachmentRecord) -> Result<()> {
         let file = self.file(&record.uid);
         let bytes = skiff_json::to_vec(record)?;
-        let write = move || {
-            let mut temp_file = File::create(file.with_extension("new"))?;
-            temp_file.write_all(&bytes)?;
-            temp_file.sync_all()?;
-            std::fs::rename(file.with_extension("new"), &file)
-        };
+        let write = move || AtomicFile::new(&file, Durability::OldOrNew).write(&bytes);
         tokio::task::spawn_blocking(write).await?.with_context(|| format!("write to {}", self.dirs.records.display()))
     }
 }

@@ -271,7 +271,7 @@ fn build_id() -> anyhow::Result<String> {
     let variables = ["SKIFF_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| std::env::var(name).unwrap_or_default());
     Ok(format!(
         "{} {} {}.{} {}",
-        skiff_daemon::process::version(),
+        skiff_base::version::version(),
         binary.len(),
         binary.mtime(),
         binary.mtime_nsec(),

@@ -4,11 +4,11 @@
 use crate::Options;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_client::grpc;
 use skiff_client::join::join;
 use skiff_identity::{CertPair, Token, Trust};
 use skiff_proto::fleet as pb;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// The credentials and server addresses of an enrolled node.
@@ -167,17 +167,7 @@ pub fn remember_servers(dir: &Path, servers: &[String]) -> anyhow::Result<()> {
 }
 
 /// Replaces a private file atomically and durably.
-pub fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
-    let temp_path = path.with_extension("tmp");
-    let write_atomically = || -> std::io::Result<()> {
-        use std::io::Write as _;
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temp_path, path)?;
-        // Sync the directory entry too before a server learns of the file's content.
-        std::fs::File::open(path.parent().unwrap_or(path))?.sync_all()
-    };
-    write_atomically().with_context(|| format!("writing {}", path.display()))
+pub fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    let file = AtomicFile::new(path, Durability::Durable).via(path.with_extension("tmp")).mode(0o600);
+    file.write(text.as_bytes()).with_context(|| format!("writing {}", path.display()))
 }

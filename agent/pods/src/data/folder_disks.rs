@@ -3,7 +3,7 @@
 //! A disk is known only by its mount point, because device numbers change, and another disk may take its place.
 
 use serde::{Deserialize, Serialize};
-use skiff_runtime::durable::unescape_mount_path;
+use skiff_base::mountinfo::{self, Mount};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -21,17 +21,15 @@ pub struct MountTable(Vec<(PathBuf, bool)>);
 
 impl MountTable {
     pub fn read() -> io::Result<MountTable> {
-        Ok(MountTable::parse(&fs::read("/proc/self/mountinfo")?))
+        Ok(MountTable::new(mountinfo::read()?))
     }
 
-    fn parse(table: &[u8]) -> MountTable {
-        let parse_line = |line: &[u8]| {
-            let mut fields = line.split(|byte| *byte == b' ');
-            let point = unescape_mount_path(fields.nth(4)?);
-            let kind = fields.skip_while(|field| *field != b"-").nth(1)?.split(|byte| *byte == b'.').next()?;
-            Some((point, !TRANSIENT.iter().any(|transient| transient.as_bytes() == kind)))
-        };
-        MountTable(table.split(|byte| *byte == b'\n').filter_map(parse_line).collect())
+    fn new(mounts: Vec<Mount>) -> MountTable {
+        let entries = mounts.into_iter().map(|mount| {
+            let kind = mount.file_system.split('.').next().unwrap_or_default();
+            (mount.point, !TRANSIENT.contains(&kind))
+        });
+        MountTable(entries.collect())
     }
 
     /// The innermost mount point at or above a path without links.
@@ -119,7 +117,7 @@ mod tests {
             let (point, kind) = mount.split_once('=').unwrap_or((mount, "ext4"));
             format!("2 1 8:{} / {point} rw shared:1 - {kind} /dev/x rw\n", mounts.len())
         };
-        MountTable::parse(mounts.split(' ').map(line).collect::<String>().as_bytes())
+        MountTable::new(mountinfo::parse(mounts.split(' ').map(line).collect::<String>().as_bytes()))
     }
 
     #[test]

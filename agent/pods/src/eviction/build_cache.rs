@@ -24,7 +24,7 @@ pub async fn prune(config: &PodsConfig, full_dir: &Path, amount: Amount) {
     let shares_disk = |dir: &&Path| device(dir).is_some_and(|found| Some(found) == device(full_dir));
     let Some(dir) = config.build_dir.as_deref().filter(shares_disk) else { return };
 
-    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
     command.args(["builder", "prune", "--data-dir"]).arg(dir).args((amount == Amount::Excess).then_some("--excess"));
     let finished = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
 

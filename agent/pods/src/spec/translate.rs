@@ -357,7 +357,7 @@ pub fn stop_signal(container: &Container, image: &ImageConfig) -> i32 {
 
 /// `SIGQUIT`, `QUIT`, `SIGRTMIN+3` or `3`; anything else is SIGTERM.
 fn signal_number(text: &str) -> i32 {
-    skiff_runtime::signal_number(text).unwrap_or(libc::SIGTERM)
+    skiff_base::signal::signal_number(text).unwrap_or(libc::SIGTERM)
 }
 
 /// The runtime's id of an instance.

@@ -89,7 +89,7 @@ impl Variables {
 
     /// Reads an env file. With `is_raw`, quotes and dollar signs have no meaning.
     pub fn read_file(&self, path: &Path, is_raw: bool) -> anyhow::Result<Vec<(String, String)>> {
-        let text = skiff_runtime::text::read(path).with_context(|| format!("reading {}", path.display()))?;
+        let text = skiff_base::text::read(path).with_context(|| format!("reading {}", path.display()))?;
         self.parse(&text, is_raw).with_context(|| path.display().to_string())
     }
 

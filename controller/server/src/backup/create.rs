@@ -85,7 +85,7 @@ fn manifest(server: &ServerState, contents: Contents, is_incremental: bool) -> M
         || view.persistent_volumes.values().any(|volume| image_of(volume).is_some());
     Manifest {
         format: Manifest::format_for(is_incremental, has_replicated_storage),
-        version: skiff_daemon::process::version().into(),
+        version: skiff_base::version::version().into(),
         created: jiff::Timestamp::now(),
         server: options.name.clone(),
         servers: server.store.members().into_iter().map(|member| member.name).collect(),

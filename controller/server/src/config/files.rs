@@ -2,11 +2,11 @@
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_identity::encryption::EncryptionKeys;
 use skiff_identity::{Ca, CertPair};
 use skiff_runtime::data_format;
-use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -109,17 +109,8 @@ impl ServerFiles {
         let temp_path = self.dir.join(format!(".{name}.tmp"));
 
         let _guard = self.writing.lock();
-        let write = || -> std::io::Result<()> {
-            let mut file =
-                std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-            file.write_all(content.as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&temp_path, &path)?;
-            // Sync the directory too, or a crash could restore the old file after others have acted on the new one.
-            std::fs::File::open(&self.dir)?.sync_all()
-        };
-
-        write().with_context(|| format!("writing {}", path.display()))
+        let file = AtomicFile::new(&path, Durability::Durable).via(temp_path).mode(0o600);
+        file.write(content.as_bytes()).with_context(|| format!("writing {}", path.display()))
     }
 
     pub fn ca(&self) -> anyhow::Result<CertPair> {

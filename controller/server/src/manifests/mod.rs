@@ -46,11 +46,11 @@ struct ManifestFile {
 impl ManifestFile {
     fn read(root: &Path, path: &Path, stamp: Stamp) -> ManifestFile {
         let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
-        let pending =
-            match stamp.clone().and_then(|_| skiff_runtime::text::read(path).map_err(|error| error.to_string())) {
-                Ok(text) => manifest::parse(&name, &text),
-                Err(error) => vec![Err(format!("{name}: cannot read the file: {error}"))],
-            };
+        let pending = match stamp.clone().and_then(|_| skiff_base::text::read(path).map_err(|error| error.to_string()))
+        {
+            Ok(text) => manifest::parse(&name, &text),
+            Err(error) => vec![Err(format!("{name}: cannot read the file: {error}"))],
+        };
         ManifestFile { stamp, name, read_at: Instant::now(), pending, applied: Vec::new(), reported: HashMap::new() }
     }
 

@@ -109,7 +109,7 @@ pub async fn follow_address(options: &Options) {
 }
 
 fn start(options: &Options, token: &Token) -> anyhow::Result<tokio::process::Child> {
-    let mut command = Command::from(skiff_daemon::process::self_command());
+    let mut command = Command::from(skiff_base::process::self_command());
     // Other users can read a command line but not an environment.
     command.args(arguments(options)).env("SKIFF_TOKEN", token.to_string());
 

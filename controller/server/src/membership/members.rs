@@ -39,7 +39,7 @@ pub async fn list(server: &ServerState) -> pb::MemberList {
 }
 
 pub fn progress(server: &ServerState) -> pb::Progress {
-    let version = skiff_daemon::process::version().into();
+    let version = skiff_base::version::version().into();
     let virtual_ip = Some(server.virtual_ip.own.borrow().clone());
     pb::Progress { version, virtual_ip, applied_index: server.store.status().applied_index }
 }

@@ -6,6 +6,7 @@
 
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_daemon::clock::{self, ClockSteps};
 use skiff_daemon::tasks::{self, TaskResult};
 use std::path::{Path, PathBuf};
@@ -66,11 +67,14 @@ async fn wait_for_correction(last_ran: Timestamp, steps: &mut ClockSteps) {
 }
 
 async fn record_forever(path: PathBuf, mut steps: ClockSteps) -> TaskResult {
-    let unfinished = path.with_extension("tmp");
     loop {
         let record = async {
-            tokio::fs::write(&unfinished, format!("{:.0}\n", Timestamp::now())).await?;
-            tokio::fs::rename(&unfinished, &path).await
+            let path = path.clone();
+            let text = format!("{:.0}\n", Timestamp::now());
+            tokio::task::spawn_blocking(move || {
+                AtomicFile::new(&path, Durability::Unsynced).via(path.with_extension("tmp")).write(text.as_bytes())
+            })
+            .await?
         };
         tasks::report(record.await.with_context(|| format!("cannot record the time in {}", path.display())));
 

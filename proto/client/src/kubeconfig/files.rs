@@ -5,8 +5,8 @@
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
+use skiff_base::text;
 use skiff_json::Value;
-use skiff_runtime::text;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

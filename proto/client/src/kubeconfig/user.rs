@@ -81,7 +81,7 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
     ensure!(output.status.success(), "{name} failed ({})", output.status);
 
     // The output is not quoted, because it may hold credentials.
-    let response = skiff_runtime::text::decode(&output.stdout).ok().and_then(|text| serde_yaml::from_str(&text).ok());
+    let response = skiff_base::text::decode(&output.stdout).ok().and_then(|text| serde_yaml::from_str(&text).ok());
     let response: Value = response.unwrap_or_default();
     ensure!(response["apiVersion"] == version, "{name} did not print an ExecCredential of {version}");
 

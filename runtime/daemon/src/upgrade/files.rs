@@ -2,6 +2,7 @@
 //! replaces it atomically.
 
 use anyhow::{Context as _, bail, ensure};
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -81,8 +82,8 @@ impl Files {
         if !retained.exists() && !is_linked() {
             let partial = self.dir.join("partial");
             fs::copy(RUNNING, &partial)?;
-            File::open(&partial)?.sync_all()?;
-            fs::rename(partial, retained)?;
+            let copy = File::open(&partial)?;
+            AtomicFile::new(&retained, Durability::OldOrNew).via(partial).commit(&copy)?;
         }
 
         fs::write(self.predecessor(sha256), running_digest)?;

@@ -79,7 +79,7 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
     }
 
     Ok(MachineStatus {
-        version: crate::process::version().into(),
+        version: skiff_base::version::version().into(),
         architecture: std::env::consts::ARCH.into(),
         sha256: running_digest.into(),
         staged: files.list(),

@@ -18,7 +18,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts a watchdog for this process. It holds `lock`, as its standard input, until the trial has ended.
 pub async fn spawn(lock: std::fs::File, timeout_seconds: u32) -> anyhow::Result<()> {
-    let mut command = tokio::process::Command::from(crate::process::self_command());
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
     command.args([COMMAND, &std::process::id().to_string(), &timeout_seconds.to_string()]).stdin(lock);
     // Without the service's arguments, the watchdog does not start it.
     if !is_systemd_service() {

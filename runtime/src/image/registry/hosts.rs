@@ -112,7 +112,7 @@ impl RegistryHosts {
 fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    crate::text::decode(&bytes)
+    skiff_base::text::decode(&bytes)
 }
 
 fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>> {

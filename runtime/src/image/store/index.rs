@@ -8,9 +8,10 @@ use crate::image::digest::Digest;
 use crate::image::name::ImageName;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use skiff_base::atomic::{AtomicFile, Durability};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -242,13 +243,7 @@ impl IndexFile {
         let temporary = dir.join("images.json.new");
         let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;
 
-        let write = || {
-            let mut handle = fs::File::create(&temporary)?;
-            handle.write_all(&text)?;
-            handle.sync_all()?;
-            fs::rename(&temporary, &file)
-        };
-        write().context(on("write", &file))?;
+        AtomicFile::new(&file, Durability::OldOrNew).via(temporary).write(&text).context(on("write", &file))?;
 
         self.stamp = stamp(&file);
         self.is_guarded = true;
