@@ -7,7 +7,8 @@
 //! Objects are parsed strictly first, and a second time only if that fails.
 
 use crate::meta::parse_time;
-use k8s_openapi::api::{apps, batch, core, discovery, networking, policy, rbac, storage};
+use k8s_openapi::api::{apps, authentication, authorization, batch, certificates, coordination, core};
+use k8s_openapi::api::{discovery, networking, policy, rbac, storage};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
@@ -48,6 +49,7 @@ macro_rules! decode_here {
 decode_here!(
     core::v1::ConfigMap,
     core::v1::Endpoints,
+    core::v1::Event,
     core::v1::Namespace,
     core::v1::Node,
     core::v1::PersistentVolume,
@@ -57,7 +59,8 @@ decode_here!(
     core::v1::ReplicationController,
     core::v1::ResourceQuota,
     core::v1::Secret,
-    core::v1::Service
+    core::v1::Service,
+    core::v1::ServiceAccount
 );
 decode_here!(
     apps::v1::ControllerRevision,
@@ -66,13 +69,17 @@ decode_here!(
     apps::v1::ReplicaSet,
     apps::v1::StatefulSet
 );
+decode_here!(authentication::v1::SelfSubjectReview, authentication::v1::TokenRequest);
+decode_here!(authorization::v1::SelfSubjectAccessReview);
 decode_here!(batch::v1::CronJob, batch::v1::Job);
+decode_here!(certificates::v1::CertificateSigningRequest);
+decode_here!(coordination::v1::Lease);
 decode_here!(discovery::v1::EndpointSlice);
-decode_here!(networking::v1::Ingress, networking::v1::IngressClass);
+decode_here!(networking::v1::Ingress, networking::v1::IngressClass, networking::v1::NetworkPolicy);
 decode_here!(policy::v1::PodDisruptionBudget);
-decode_here!(rbac::v1::ClusterRole);
-decode_here!(storage::v1::StorageClass);
-decode_here!(ObjectMeta, Map, Vec<String>);
+decode_here!(rbac::v1::ClusterRole, rbac::v1::ClusterRoleBinding, rbac::v1::RoleBinding);
+decode_here!(storage::v1::CSIDriver, storage::v1::CSINode, storage::v1::StorageClass, storage::v1::VolumeAttachment);
+decode_here!(ObjectMeta, Map, Value, Vec<String>);
 
 fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
     skiff_json::from_slice(json).or_else(|_| {

@@ -6,3 +6,4 @@ pub mod user;
 
 #[cfg(test)]
 mod tests;
+pub mod write;

@@ -1,0 +1,40 @@
+//! Accessors for nodes.
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo, Taint};
+
+pub trait NodeExt {
+    fn condition(&self, kind: &str) -> Option<&NodeCondition>;
+    fn is_ready(&self) -> bool;
+    fn is_cordoned(&self) -> bool;
+    fn taints(&self) -> &[Taint];
+    /// The first address of a type, such as `InternalIP`.
+    fn address(&self, kind: &str) -> Option<&str>;
+    fn info(&self) -> Option<&NodeSystemInfo>;
+}
+
+impl NodeExt for Node {
+    fn condition(&self, kind: &str) -> Option<&NodeCondition> {
+        self.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.condition("Ready").is_some_and(|condition| condition.status == "True")
+    }
+
+    fn is_cordoned(&self) -> bool {
+        self.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+    }
+
+    fn taints(&self) -> &[Taint] {
+        self.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+    }
+
+    fn address(&self, kind: &str) -> Option<&str> {
+        let found = self.status.as_ref()?.addresses.iter().flatten().find(|address| address.type_ == kind)?;
+        Some(&found.address)
+    }
+
+    fn info(&self) -> Option<&NodeSystemInfo> {
+        self.status.as_ref()?.node_info.as_ref()
+    }
+}
