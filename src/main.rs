@@ -1,5 +1,10 @@
-//! The `skiff` binary. Every command is in `skiff_cli`.
+//! The `skiff` binary: all commands on Linux, and the client elsewhere.
+
+#[cfg(not(target_os = "linux"))]
+use skiff_cluster::workstation as program;
+#[cfg(target_os = "linux")]
+use skiff_machine as program;
 
 fn main() -> std::process::ExitCode {
-    skiff_cli::main(env!("SKIFF_VERSION"))
+    program::main(env!("SKIFF_VERSION"))
 }

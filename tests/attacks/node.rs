@@ -5,10 +5,9 @@ use crate::credentials::{ensure_rejected, secret, stolen, with_node};
 use crate::local::{Local, block_on, text_of, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::is_ready;
-use skiff_client::Api;
-use skiff_client::grpc;
+use skiff_client::{Api, grpc};
 use skiff_json::{Value, json};
+use skiff_operations::objects::is_ready;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
@@ -175,7 +174,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         )?;
         let pull = pb::PullRequest { reference: "example.com/x:1".into(), ..Default::default() };
         denied("pull_image", client.pull_image(pull).await.err().map(|s| s.code()))?;
-        let remove = pb::ImageRequest { reference: skiff_cli::workload::image::NAME.into(), ..Default::default() };
+        let remove = pb::ImageRequest { reference: skiff_machine::demo_image::NAME.into(), ..Default::default() };
         denied("remove_image", client.remove_image(remove).await.err().map(|s| s.code()))?;
         for id in ["a2/0/0", "a1/0/0", ""] {
             let answer = client.attach(tokio_stream::iter([pb::Frame { id: id.into(), ..Default::default() }])).await;

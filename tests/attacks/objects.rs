@@ -4,8 +4,8 @@ use crate::credentials::{secret, token};
 use crate::local::{Local, block_on, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::is_ready;
 use skiff_json::{Value, json};
+use skiff_operations::objects::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 

@@ -5,9 +5,10 @@ use crate::local::{Local, block_on, text, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::{LocalCluster, is_ready};
 use skiff_json::json;
 use skiff_local::Direction;
+use skiff_machine::local_cluster::LocalCluster;
+use skiff_operations::objects::is_ready;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -44,7 +45,7 @@ pub fn renewal() -> anyhow::Result<()> {
         ensure!(now == term, "an election was held in the calm: term {term} became {now}");
         until("both nodes are Ready", || async {
             let nodes = cluster.api.get("/api/v1/nodes").await?;
-            Ok(skiff_cli::commands::cluster::items(&nodes).filter(|n| is_ready(n)).count() == 2)
+            Ok(skiff_operations::objects::items(&nodes).filter(|n| is_ready(n)).count() == 2)
         })
         .await?;
         local.run(&["exec", "steady", "--", "true"])?;

@@ -4,7 +4,7 @@
 use crate::busybox;
 use crate::local::{Local, SKIFF, text, wait_until};
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::LocalCluster;
+use skiff_machine::local_cluster::LocalCluster;
 use skiff_runtime::{ImageStore, Runtime};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -2,8 +2,9 @@
 
 use crate::idle;
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::{LocalCluster, is_ready, items};
 use skiff_json::Value;
+use skiff_machine::local_cluster::LocalCluster;
+use skiff_operations::objects::{is_ready, items};
 use skiff_test_support::Wait;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};

@@ -5,8 +5,8 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skiff_cli::commands::cluster::is_ready;
 use skiff_json::json;
+use skiff_operations::objects::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 

@@ -5,10 +5,10 @@ use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods::{self, PODS};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::{is_ready, items};
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
+use skiff_operations::objects::{is_ready, items};
 use std::time::Duration;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";

@@ -166,7 +166,7 @@ fn one_plugin(site: &Fixture<'_>) -> anyhow::Result<()> {
     )?;
     wait_until("no way is ours", || Ok(!site.sh("a3", "ip route")?.contains("10.42.")))?;
     site.until("nodes/a1", |node| {
-        skiff_cli::commands::cluster::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
+        skiff_operations::objects::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
     })
     .map(drop)
 }

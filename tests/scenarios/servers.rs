@@ -3,9 +3,10 @@
 use crate::local::{Local, TIMEOUT, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::{LocalCluster, items};
-use skiff_cli::commands::demo::writer::Writer;
 use skiff_local::Direction;
+use skiff_machine::commands::demo::writer::Writer;
+use skiff_machine::local_cluster::LocalCluster;
+use skiff_operations::objects::items;
 use std::time::Instant;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -5,7 +5,7 @@ use crate::local::{Local, SKIFF, text, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skiff_cli::commands::cluster::LocalCluster;
+use skiff_machine::local_cluster::LocalCluster;
 use skiff_test_support::{Wait, reserve_port};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;

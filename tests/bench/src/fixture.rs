@@ -1,7 +1,7 @@
 //! Temporary directories and local clusters for benchmarks.
 
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::{ClusterSpec, LocalCluster};
+use skiff_machine::local_cluster::{ClusterSpec, LocalCluster};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};

@@ -5,10 +5,10 @@ use super::cluster;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::items;
-use skiff_cli::commands::demo::client::DemoClient;
-use skiff_cli::commands::demo::writer::Writer;
 use skiff_json::json;
+use skiff_machine::commands::demo::client::DemoClient;
+use skiff_machine::commands::demo::writer::Writer;
+use skiff_operations::objects::items;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 #[macro_use(outln)]
-extern crate skiff_cli;
+extern crate skiff_console;
 
 mod agents;
 mod api;

@@ -4,11 +4,11 @@
 use super::cluster;
 use super::samples::{ResultTable, Samples};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::{is_ready, items};
-use skiff_cli::commands::demo::client::DemoClient;
-use skiff_cli::workload::image;
 use skiff_json::json;
 use skiff_local::Direction;
+use skiff_machine::commands::demo::client::DemoClient;
+use skiff_machine::demo_image;
+use skiff_operations::objects::{is_ready, items};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const REPLICAS: usize = 6;
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("node", 3, 3).await?;
     let (world, host) = (DemoClient::new(&cluster), &cluster.host);
-    image::upload(&cluster.api).await?;
+    demo_image::upload(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     world.patch_deployment(json!({"spec": {"replicas": REPLICAS}})).await?;
     let ready = || async { Ok(world.ready_web().await?.len() == REPLICAS) };

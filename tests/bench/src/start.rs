@@ -6,10 +6,10 @@ use super::containers::Meter;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
-use skiff_cli::commands::cluster::is_ready;
-use skiff_cli::workload::image;
 use skiff_client::Api;
 use skiff_json::{Value, json};
+use skiff_machine::demo_image;
+use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -30,7 +30,7 @@ const STAGES: [Stage; 4] = [
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("start", 1, NODES.len()).await?;
     let api = &cluster.api;
-    image::upload(api).await?;
+    demo_image::upload(api).await?;
     // Every node fetches the image once.
     for node in NODES {
         start(api, &format!("first-{node}"), Some(node)).await?;
@@ -69,7 +69,7 @@ async fn start(api: &Api, name: &str, node: Option<&str>) -> anyhow::Result<Star
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {
             "terminationGracePeriodSeconds": 1,
-            "containers": [{"name": "web", "image": image::NAME, "args": ["web"]}],
+            "containers": [{"name": "web", "image": demo_image::NAME, "args": ["web"]}],
         },
     });
     if let Some(node) = node {

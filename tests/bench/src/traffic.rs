@@ -4,11 +4,11 @@
 use super::cluster;
 use super::samples::ResultTable;
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::is_ready;
-use skiff_cli::commands::demo::client::{DemoClient, now_ms};
-use skiff_cli::commands::demo::traffic::{CLIENTS, between};
-use skiff_cli::workload::image;
 use skiff_json::json;
+use skiff_machine::commands::demo::client::{DemoClient, now_ms};
+use skiff_machine::commands::demo::traffic::{CLIENTS, between};
+use skiff_machine::demo_image;
+use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -21,7 +21,7 @@ const DRAINED: &str = "a3";
 pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("traffic", 3, 3).await?;
     let world = DemoClient { pause: PAUSE, ..DemoClient::new(&cluster) };
-    image::upload(&cluster.api).await?;
+    demo_image::upload(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     settled(&world, 3).await?;
     let service = world.api.get("/api/v1/namespaces/default/services/web").await?;

@@ -44,7 +44,7 @@ fn served(kubectl: &Kubectl<'_>, outside: &ExternalClient) -> anyhow::Result<()>
         "--data-dir=/data",
         "--listen-client=0.0.0.0:8080",
     ];
-    *container = json!({"name": "c", "image": skiff_cli::workload::image::NAME, "command": command});
+    *container = json!({"name": "c", "image": skiff_machine::demo_image::NAME, "command": command});
     apply(kubectl, &json!({"apiVersion": "v1", "kind": "List", "items": [store, pods::service("store")]}))?;
     // An optional file or directory with upstream's CRDs.
     if let Ok(others) = std::env::var("SKIFF_GATEWAY_CRDS") {

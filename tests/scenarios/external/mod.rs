@@ -76,7 +76,7 @@ fn begin<'l>(local: &'l Local, namespace: &str) -> anyhow::Result<Kubectl<'l>> {
 
     let mut deployment = pods::deployment("web", 3);
     let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
-    container["image"] = skiff_cli::workload::image::NAME.into();
+    container["image"] = skiff_machine::demo_image::NAME.into();
     container["command"] = json!(["/skiff", "web"]);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0}});
     apply(&kubectl, &deployment)?;

@@ -13,9 +13,9 @@ use crate::busybox;
 use crate::local::{Local, SKIFF, block_on, wait_until};
 use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::LocalCluster;
 use skiff_json::{Value, json};
 use skiff_local::NodeSpec;
+use skiff_machine::local_cluster::LocalCluster;
 use std::path::PathBuf;
 
 const NAME: &str = "a2";

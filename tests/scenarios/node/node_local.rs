@@ -5,8 +5,8 @@ use crate::local::{block_on, text_of, wait_until};
 use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::is_ready;
 use skiff_json::{Value, json};
+use skiff_operations::objects::is_ready;
 
 const MIRROR: &str = "/api/v1/namespaces/default/pods/web-a2";
 

@@ -9,9 +9,9 @@ use crate::local::{Local, TIMEOUT, block_on, until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use oracle::Policy;
-use skiff_cli::commands::cluster::is_ready;
 use skiff_client::Api;
 use skiff_json::{Value, json};
+use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 use world::World;
 

@@ -9,9 +9,9 @@ use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
-use skiff_cli::commands::cluster::is_ready;
 use skiff_client::Api;
 use skiff_json::json;
+use skiff_operations::objects::is_ready;
 use skiff_test_support::Wait;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -144,8 +144,7 @@ impl World {
         }
         until("the namespaces are gone", || async {
             let all = api.get("/api/v1/namespaces").await?;
-            let mut names =
-                skiff_cli::commands::cluster::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
+            let mut names = skiff_operations::objects::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
             Ok(!names.any(|name| NAMESPACES.contains(&name)))
         })
         .await

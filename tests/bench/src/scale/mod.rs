@@ -191,8 +191,7 @@ impl ScaleRun {
         })
         .await?;
         let list = self.server.api.get("/api/v1/nodes").await?;
-        let ready =
-            skiff_cli::commands::cluster::items(&list).filter(|n| skiff_cli::commands::cluster::is_ready(n)).count();
+        let ready = skiff_operations::objects::items(&list).filter(|n| skiff_operations::objects::is_ready(n)).count();
         let received_mb = self.counts().bytes.load(Ordering::Relaxed) as f64 / 1e6;
         let suspected = self.counts().suspected.load(Ordering::Relaxed);
         table.figure("connect_s", begun.elapsed().as_secs_f64());
@@ -206,7 +205,7 @@ impl ScaleRun {
 
     async fn sums(api: &Api) -> anyhow::Result<DeploymentTotals> {
         let list = api.get(&format!("{NAMESPACE}/deployments")).await?;
-        Ok(load::sums(skiff_cli::commands::cluster::items(&list)))
+        Ok(load::sums(skiff_operations::objects::items(&list)))
     }
 
     async fn pods(&mut self, table: &mut ResultTable) -> anyhow::Result<()> {
@@ -247,7 +246,7 @@ impl ScaleRun {
     async fn probes(&mut self, table: &mut ResultTable) -> anyhow::Result<()> {
         let list = self.server.api.get(&format!("/api/v1/namespaces/default/pods?limit={PROBES}")).await?;
         let names: Vec<_> =
-            skiff_cli::commands::cluster::items(&list).filter_map(|p| p["metadata"]["name"].as_str()).collect();
+            skiff_operations::objects::items(&list).filter_map(|p| p["metadata"]["name"].as_str()).collect();
         let mut line = self.server.api.open_connection().await?;
         let (mut acknowledged, mut received) = (Samples::default(), Samples::default());
         let started = Instant::now();

@@ -1,0 +1,365 @@
+//! `skiff cluster remove`: drains a machine, uninstalls it, and deletes its server and its Node.
+//!
+//! The Node is deleted last, so a repeated command still finds a machine that it has already uninstalled.
+
+use crate::commands::drain;
+use anyhow::{Context as _, anyhow, bail, ensure};
+use skiff_backup::ClusterStatus;
+use skiff_client::Api;
+use skiff_console::confirm::ConfirmArgs;
+use skiff_console::progress::ProgressArgs;
+use skiff_json::json;
+use skiff_operations::connection::{KubeconfigArgs, encode};
+use skiff_operations::errors::is_missing;
+use skiff_operations::hosts::control::{Server, State};
+use skiff_operations::hosts::host::{Facts, Host, Unreachable, is_same_cluster};
+use skiff_operations::hosts::kubeconfig::{UserConfig, first_responding};
+use skiff_operations::hosts::ssh::{Destination, quote};
+use skiff_operations::objects::is_ready;
+use skiff_operations::polling::Poller;
+use skiff_operations::relays::{ADD_RELAY, dependent_pair};
+use skiff_operations::whatif::WhatIf;
+use skiff_operations::{images, storage};
+use skiff_types::local_volumes::LocalVolume;
+use skiff_types::meta;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The other servers may have to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A server that has just joined is still fetching the images.
+const IMAGES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Drain a host, uninstall Skiff there over SSH, and delete it from the cluster
+///
+/// The command fails before it changes anything if the cluster would lose its quorum, its last server or the only copy
+/// of some data. After an interruption, run it again.
+#[derive(clap::Args, Debug)]
+#[group(id = "removal")]
+pub struct Options {
+    /// [USER@]HOST[:PORT] or an SSH alias; with --lost, also the name of the node or server
+    host: String,
+    /// The machine is gone for good, so only delete it from the cluster
+    #[arg(long, conflicts_with_all = ["move_volumes", "purge"])]
+    lost: bool,
+    /// Move its local-path volumes to other nodes first
+    #[arg(long)]
+    move_volumes: bool,
+    /// Also evict pods that have emptyDir or ephemeral volumes, whose data is lost
+    #[arg(long)]
+    delete_emptydir_data: bool,
+    /// Also delete the volumes and backups that remain on the host
+    #[arg(long)]
+    purge: bool,
+    /// Continue even if the drain fails, or the cluster loses its quorum, its last server or data
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
+    cluster: KubeconfigArgs,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let destination = Destination::parse(&options.host)?;
+    let api = Api::load(&options.cluster.source())?;
+    let state = State::read(&api).await?;
+    if options.lost {
+        return remove_lost(&destination, &api, &state, &options).await;
+    }
+
+    let remove = async |hosts: &[Host]| remove_reachable(&hosts[0], &api, &state, &options).await;
+    match Host::with_all(&[&destination], options.progress, remove).await {
+        Err(error) if error.is::<Unreachable>() => {
+            Err(anyhow!("{error:#}\nIf the machine is gone for good, pass --lost."))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn remove_lost(destination: &Destination, api: &Api, state: &State, options: &Options) -> anyhow::Result<()> {
+    let label = &destination.label;
+    let names = state.names();
+    let name = match names.iter().find(|name| *name == label) {
+        Some(name) => *name,
+        None => {
+            let hostname = destination.resolve().await?.hostname;
+            let matching: Vec<_> = names.iter().filter(|name| has_address(state, name, &hostname)).collect();
+            let [name] = matching[..] else {
+                bail!(
+                    "{label} is not one machine of the cluster, so it may be removed already; there are {}",
+                    names.join(", ")
+                )
+            };
+            *name
+        }
+    };
+
+    let is_running = state.node(name).is_some_and(is_ready) || state.server(name).is_some_and(Server::is_up);
+    ensure!(!is_running, "{name} is running; remove it without --lost, or switch it off first");
+    check_losses(api, state, name, false, options).await?;
+    delete(api, state, name, options).await
+}
+
+fn has_address(state: &State, name: &str, hostname: &str) -> bool {
+    let mut addresses = [state.addresses(name, "InternalIP"), state.addresses(name, "ExternalIP")].concat();
+    addresses.extend(state.server(name).and_then(Server::address).map(|address| address.ip()));
+    name == hostname || hostname.parse().is_ok_and(|ip| addresses.contains(&ip))
+}
+
+async fn remove_reachable(host: &Host, api: &Api, state: &State, options: &Options) -> anyhow::Result<()> {
+    let label = &host.label;
+    let facts = host.inspect(None).await.context(label.clone())?;
+    host.progress.finish();
+    let name = identify(&facts, api, state).context(label.clone())?;
+
+    let is_last = name.as_ref().is_some_and(|name| state.voters().all(|server| server.name == *name));
+    let is_drainable = !is_last && name.as_ref().and_then(|name| state.node(name)).is_some_and(is_ready);
+    match &name {
+        Some(name) => check_losses(api, state, name, is_drainable, options).await?,
+        None if options.purge => confirm(&[format!("--purge deletes the volumes and backups on {label}")], options)?,
+        None => {}
+    }
+    if let Some(name) = name.as_ref().filter(|_| is_drainable) {
+        drain(name, options).await?;
+    }
+
+    let is_installed = facts.joined.is_some() || !facts.installed.is_empty();
+    if is_installed || (name.is_some() && !facts.binaries.is_empty()) {
+        uninstall(host, &facts, options).await.context(label.clone())?;
+    }
+
+    match name {
+        Some(_) if is_last => {
+            outln!("removed {label}, which was the last server; the cluster no longer exists");
+            UserConfig::open(options.cluster.source().file.as_deref())?.forget(&api.ca)
+        }
+        Some(name) => delete(api, state, &name, options).await,
+        None => {
+            outln!("{label} is not a machine of the cluster");
+            Ok(())
+        }
+    }
+}
+
+/// Returns the name of the host's server or Node, if the cluster has one.
+fn identify(facts: &Facts, api: &Api, state: &State) -> anyhow::Result<Option<String>> {
+    let name = facts.name(&Default::default());
+    let info =
+        |name: &str, field: &str| state.node(name).map(|node| meta::str_at(node, &["status", "nodeInfo", field]));
+    let is_running =
+        |name: &str| state.node(name).is_some_and(is_ready) || state.server(name).is_some_and(Server::is_up);
+    let is_this_boot = |name: &str| info(name, "bootID") == Some(facts.boot_id.as_str());
+
+    if let Some(joined) = &facts.joined {
+        ensure!(is_same_cluster(&joined.ca, &api.ca), "it belongs to another cluster; select that with --context");
+        let is_replaced = state.node(&name).is_some_and(is_ready) && !is_this_boot(&name);
+        ensure!(!is_replaced, "another machine runs as {name}, and stays; run `skiff uninstall` on this one");
+        return Ok(state.names().contains(&name.as_str()).then_some(name));
+    }
+
+    // The host was uninstalled, by an interrupted command or by hand.
+    let is_own = |other: &&str| {
+        info(other, "machineID") == Some(facts.machine_id.as_str())
+            && (is_this_boot(other) || (*other == name && !is_running(other)))
+    };
+    let own = state.names().into_iter().find(is_own);
+    ensure!(
+        own.is_some() || !state.names().contains(&name.as_str()),
+        "it is not the cluster's machine {name}; if that is gone, run `skiff cluster remove --lost {name}`"
+    );
+    Ok(own.map(String::from))
+}
+
+/// What the removal of a server would do to the others, if it is harmful.
+fn quorum_loss(servers: &[Server], name: &str) -> Option<String> {
+    servers.iter().find(|server| server.name == name && server.is_voter())?;
+    let others = servers.iter().filter(|server| server.name != name && server.is_voter());
+    let (up, down): (Vec<_>, Vec<_>) = others.partition(|server| server.is_up());
+
+    match down.first() {
+        None if up.is_empty() => Some(format!(
+            "{name} is the last server, so this DELETES THE CLUSTER; add another server first, or take a backup"
+        )),
+        Some(Server { name: other, .. }) if up.len() <= down.len() => Some(format!(
+            "the cluster would LOSE ITS QUORUM, because {other} is down; start it, or run `skiff cluster remove --lost {other}`"
+        )),
+        _ => None,
+    }
+}
+
+/// The data and the paths that only this node has, each with the way to save it.
+async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Options) -> anyhow::Result<Vec<String>> {
+    let mut losses = Vec::new();
+    let cluster = WhatIf::load(api).await?;
+    let view = &cluster.view;
+
+    let volumes = view.persistent_volumes.iter().map(|(_, volume)| volume);
+    let volumes = volumes.filter(|volume| volume.metadata.deletion_timestamp.is_none());
+    let volumes = volumes.filter(|volume| LocalVolume::of(volume).is_some_and(|local| local.node == name)).count();
+    if volumes > 0 && !(is_drainable && options.move_volumes) {
+        let fix = if is_drainable { "pass --move-volumes" } else { "volumes can move only while their node is Ready" };
+        let volumes = skiff_types::plural::count(volumes, "volume");
+        losses.push(format!("{name} has the ONLY COPY of {volumes} (see `skiff volume ls`); {fix}"));
+    }
+
+    let decode = |(key, _)| anyhow::Ok(skiff_json::from_value(cluster.object(key)?.clone())?);
+    let pods: Vec<k8s_openapi::api::core::v1::Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
+    let services = pods.iter().filter(|pod| skiff_folders::service_of(pod).is_some());
+    let mounts = services.flat_map(skiff_folders::written_by).filter(|mount| !mount.is_excluded);
+    let mut paths = recorded_folders(api, name).await?;
+    paths.extend(mounts.map(|mount| mount.path));
+    for path in paths {
+        losses.push(format!("{name} has the ONLY COPY of the folder {path}; move the folder and its workload first"));
+    }
+
+    let replicated = storage::status_if_enabled(api).await?;
+    if replicated.is_some_and(|status| status.machines.iter().any(|machine| machine.node == name)) {
+        losses.push(format!(
+            "{name} has a copy of the replicated volumes; run `skiff storage add NEW --replace {name}` or `skiff storage \
+             remove {name}` first"
+        ));
+    }
+
+    if let Some((one, other)) = dependent_pair(view, name) {
+        losses.push(format!("{name} is the ONLY RELAY between the pods on {one} and {other}; {ADD_RELAY}"));
+    }
+    Ok(losses)
+}
+
+/// The node's folders that backups know of, which include those of stopped services and other `hostPath` volumes.
+async fn recorded_folders(api: &Api, name: &str) -> anyhow::Result<BTreeSet<String>> {
+    let status = api.get(skiff_server::backup::STATUS).await.context("listing the cluster's data")?;
+    let status: ClusterStatus = skiff_json::from_value(status)?;
+
+    let folders = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
+    Ok(folders.map(|folder| folder.name).collect())
+}
+
+/// Fails if the cluster would lose something, unless the user has passed `--force` and confirms.
+async fn check_losses(
+    api: &Api,
+    state: &State,
+    name: &str,
+    is_drainable: bool,
+    options: &Options,
+) -> anyhow::Result<()> {
+    let mut losses = Vec::from_iter(quorum_loss(&state.servers, name));
+    if losses.is_empty() && state.server(name).is_some_and(Server::is_up) {
+        let poller = Poller::new(POLL_INTERVAL, IMAGES_TIMEOUT);
+        losses.extend(poller.watch(|| images::loss_without(api, name), Option::is_none).await?);
+    }
+    losses.extend(node_losses(api, name, is_drainable, options).await?);
+    ensure!(
+        losses.is_empty() || options.force,
+        "nothing was changed: {}\nTo remove it anyway, pass --force.",
+        losses.join("\n")
+    );
+
+    losses.extend(options.purge.then(|| format!("--purge deletes the volumes and backups on {name}")));
+    confirm(&losses, options)
+}
+
+fn confirm(losses: &[String], options: &Options) -> anyhow::Result<()> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+    outln!("{}", losses.join("\n"));
+    options.confirm.ask()
+}
+
+async fn drain(node: &str, options: &Options) -> anyhow::Result<()> {
+    let drain = drain::Options {
+        node: node.to_owned(),
+        move_volumes: options.move_volumes,
+        dry_run: false,
+        delete_emptydir_data: options.delete_emptydir_data || options.force,
+        progress: options.progress,
+        cluster: options.cluster.clone(),
+    };
+    match drain::run(drain).await {
+        // A volume that the user wants moved is never left behind.
+        Err(error) if options.force && !options.move_volumes => eprintln!("continuing because of --force: {error:#}"),
+        outcome => _ = outcome.with_context(|| format!("draining {node}"))?,
+    }
+    Ok(())
+}
+
+async fn uninstall(host: &Host, facts: &Facts, options: &Options) -> anyhow::Result<()> {
+    let binary = facts.binaries.first().context("it has no skiff binary; copy one to /usr/local/bin there")?;
+    let force = if options.force { "--force" } else { "" };
+    let purge = if options.purge { "--purge" } else { "" };
+
+    let step = options.progress.step(format!("uninstalling {}", host.label));
+    let command = format!("{} uninstall --yes {force} {purge}", quote(binary));
+    let output = host.session.follow(&command, |line| step.set_message(format!("{}  {line}", host.label))).await?;
+    drop(step);
+
+    // The lines before this one announce what has happened since.
+    let report = output.lines().skip_while(|line| *line != "uninstalled Skiff");
+    report.for_each(|line| outln!("{}: {line}", host.label));
+    Ok(())
+}
+
+/// Deletes a machine's server and Node, and points the kubeconfig at another server if it needs one.
+async fn delete(api: &Api, state: &State, name: &str, options: &Options) -> anyhow::Result<()> {
+    let others = state.voters().filter(|server| server.name != name);
+    let mut addresses = vec![api.host().to_owned()];
+    addresses.extend(others.flat_map(|server| state.api_addresses(server)));
+
+    let delete = || async {
+        if State::read(api).await?.server(name).is_some() {
+            api.remove_member(name).await?;
+        }
+        match api.delete(&format!("/api/v1/nodes/{}", encode(name)), &json!({})).await {
+            Err(error) if !is_missing(&error) => Err(error),
+            _ => State::read(api).await,
+        }
+    };
+    let remaining = Poller::new(POLL_INTERVAL, ELECTION_TIMEOUT).retry(delete, |_| true).await;
+    let remaining = remaining.with_context(|| format!("cannot delete {name} from the cluster; repeat this command"))?;
+
+    let is_virtual = api.addresses().await?.virtual_ip.is_some_and(|ip| ip.api == api.host());
+    if !is_virtual && let Some(address) = first_responding(api, &addresses).await.filter(|found| found != api.host()) {
+        let config = UserConfig::open(options.cluster.source().file.as_deref());
+        if let Err(error) = config.and_then(|config| config.redirect(api, &address)) {
+            eprintln!("warning: {} no longer responds; use {address} in your kubeconfig: {error:#}", api.host());
+        }
+    }
+    outln!("removed {name}; {}", remaining.summary());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first server is the one to remove.
+    #[test]
+    fn a_server_stays_if_the_cluster_needs_it() {
+        for (servers, expected) in [
+            ("leader:up", Some("DELETES THE CLUSTER")),
+            ("leader:up learner:up", Some("DELETES THE CLUSTER")),
+            ("leader:up voter:up", None),
+            ("voter:down leader:up voter:up", None),
+            ("learner:down leader:up", None),
+            ("voter:up leader:up voter:down", Some("--lost s2")),
+            ("voter:up leader:up voter:up voter:up voter:down", None),
+            ("voter:up leader:up voter:up voter:down voter:down", Some("LOSE ITS QUORUM")),
+        ] {
+            let server = |(index, text): (usize, &str)| {
+                let (role, status) = text.split_once(':').unwrap();
+                Server { name: format!("s{index}"), role: role.into(), api: String::new(), status: status.into() }
+            };
+            let list: Vec<_> = servers.split(' ').enumerate().map(server).collect();
+
+            let loss = quorum_loss(&list, "s0");
+            assert_eq!(loss.is_some(), expected.is_some(), "{servers}");
+            assert!(loss.unwrap_or_default().contains(expected.unwrap_or_default()), "{servers}");
+            assert_eq!(quorum_loss(&list, "agent"), None);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! `skiff compose config` and `convert`, which print a project without a cluster.
+
+use super::project::{ConvertArgs, ProjectArgs};
+use skiff_compose::{Settings, dns_label};
+use skiff_console::print::print_data;
+use skiff_json::Value;
+use skiff_types::meta;
+use std::collections::BTreeSet;
+
+/// Validate the files, and print them merged and interpolated
+#[derive(clap::Args, Debug)]
+pub struct ConfigArgs {
+    /// Only these services and their dependencies
+    #[arg(value_name = "SERVICES")]
+    names: Vec<String>,
+    /// Output format
+    #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"])]
+    format: String,
+    /// Only validate
+    #[arg(short, long, group = "part")]
+    quiet: bool,
+    /// Print the names of the services
+    #[arg(long, group = "part")]
+    services: bool,
+    /// Print the names of the volumes
+    #[arg(long, group = "part")]
+    volumes: bool,
+    /// Print the names of the images
+    #[arg(long, group = "part")]
+    images: bool,
+    /// Print the names of the profiles
+    #[arg(long, group = "part")]
+    profiles: bool,
+}
+
+pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
+    let conversion = project.convert(&ConvertArgs::of(args.names.clone()))?;
+    for warning in &conversion.variable_warnings {
+        eprintln!("warning: {warning}");
+    }
+    let mut file = project.load()?.to_file();
+    if let Some(services) = file["services"].as_object_mut().filter(|_| !args.profiles) {
+        services.retain(|name, _| conversion.images.iter().any(|image| image.service == dns_label(name)));
+    }
+
+    let entries = |section: &str| file[section].as_object().into_iter().flatten();
+    let names: BTreeSet<&str> = if args.quiet {
+        BTreeSet::new()
+    } else if args.services || args.volumes {
+        entries(if args.services { "services" } else { "volumes" }).map(|(name, _)| name.as_str()).collect()
+    } else if args.images {
+        conversion.images.iter().map(|image| image.name.as_str()).collect()
+    } else if args.profiles {
+        entries("services")
+            .flat_map(|(_, service)| meta::list_at(service, &["profiles"]))
+            .filter_map(Value::as_str)
+            .collect()
+    } else if args.format == "json" {
+        return print_data(&format!("{file:#}\n"));
+    } else {
+        let mut text = String::new();
+        skiff_types::yaml::write(&file, &mut text);
+        return print_data(&text);
+    };
+    names.iter().try_for_each(|name| print_data(&format!("{name}\n")))
+}
+
+pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> {
+    let loaded = project.load()?;
+    let settings = Settings { prints_manifests: true, ..project.settings(&loaded, args) };
+    let conversion = skiff_compose::convert(&loaded, &settings)?;
+
+    for warning in conversion.warnings.iter().chain(&conversion.missing) {
+        eprintln!("warning: {warning}");
+    }
+    for image in conversion.images.iter().filter(|image| image.build.is_some()) {
+        eprintln!("warning: {} needs the image {}; `skiff compose up` builds it", image.service, image.name);
+    }
+    for (claim, source) in &conversion.fills {
+        eprintln!("warning: only `skiff compose up` copies {} to the volume {claim}", source.display());
+    }
+    if conversion.objects().any(|object| object["kind"] == "Secret") {
+        eprintln!(
+            "warning: whoever may read these pods can test guesses of their Secrets against a hash; use long random \
+             passwords, or `skiff compose up`, which salts it"
+        );
+    }
+    if conversion.services.iter().any(|service| !service.depends_on.is_empty()) {
+        eprintln!("warning: manifests have no start order; only `skiff compose up` waits for depends_on");
+    }
+
+    let mut text = String::new();
+    for object in conversion.objects() {
+        text += "---\n";
+        skiff_types::yaml::write(object, &mut text);
+    }
+    print_data(&text)
+}

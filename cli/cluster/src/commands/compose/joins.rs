@@ -1,0 +1,166 @@
+//! Connects a project to the networks of other projects, which its file names as `PROJECT_NETWORK`.
+//!
+//! A project's own network admits only its own pods, and a label that any namespace can set must not change that. The
+//! joining project therefore puts a NetworkPolicy and a Service into both namespaces, which takes rights in both. Each
+//! policy admits the other side's pods, and each Service makes cluster DNS resolve the other side's names.
+
+use super::objects::{Objects, if_permitted};
+use anyhow::Context as _;
+use skiff_compose::{NETWORK_LABEL, PROJECT_LABEL, api_version, dns_label, hash};
+use skiff_json::{Value, json};
+use skiff_operations::connection::query;
+use skiff_types::compose::JOINED_WITH;
+use skiff_types::meta;
+
+/// On the objects of a join: the project that has joined. They lack the project label, so neither project's commands
+/// take them for parts of a service.
+const JOINED_BY_LABEL: &str = "compose.skiff.dev/joined-by";
+const KINDS: [&str; 2] = ["NetworkPolicy", "Service"];
+
+/// The pods of one namespace that are on a network.
+struct Side<'s> {
+    namespace: &'s str,
+    labels: Value,
+}
+
+/// Each way to read a name as a project and one of its networks.
+fn readings(name: &str) -> impl Iterator<Item = (String, String)> {
+    name.match_indices('_').map(|(at, _)| (dns_label(&name[..at]), dns_label(&name[at + 1..])))
+}
+
+fn in_namespace(objects: &Objects, namespace: &str, project: &str) -> Objects {
+    let mut api = objects.api.clone();
+    namespace.clone_into(&mut api.namespace);
+    Objects::new(api, project.to_owned())
+}
+
+/// Joins the networks with these names that belong to a project, and leaves all others.
+pub async fn sync(objects: &Objects, networks: &[String]) -> anyhow::Result<()> {
+    let is_named = |label: &str| networks.iter().any(|name| dns_label(name) == label);
+
+    let selector = query(&[("labelSelector", &format!("{JOINED_BY_LABEL}={}", joiner(objects)))]);
+    for policy in objects.items("NetworkPolicy", &(objects.collection("NetworkPolicy") + &selector)).await? {
+        let joined = meta::annotation(&policy, JOINED_WITH).and_then(|joined| joined.split_once('/'));
+        if let Some((network, namespace)) = joined.filter(|(network, _)| !is_named(network)) {
+            leave(objects, network, namespace).await.with_context(|| format!("leaving the network {network}"))?;
+        }
+    }
+
+    for network in networks {
+        let joined = if_permitted(join(objects, network).await);
+        match joined.with_context(|| format!("joining the network {network}"))? {
+            None => eprintln!(
+                "warning: the network {network} is not joined, because that takes the right to create NetworkPolicies \
+                 and Services in its project's namespace; or give the network the same `name` in both files"
+            ),
+            Some(false) if network.ends_with("_default") => eprintln!(
+                "warning: found no project that has the network {network}; deploy it, and run `up` again as a user \
+                 with rights in both namespaces"
+            ),
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a project has the network.
+async fn join(objects: &Objects, name: &str) -> anyhow::Result<bool> {
+    let network = &dns_label(name);
+    let own_namespace = objects.api.namespace.as_str();
+
+    for (project, key) in readings(name) {
+        let labels = json!({format!("{NETWORK_LABEL}{key}"): project});
+        for namespace in [project.as_str(), own_namespace] {
+            let owner = in_namespace(objects, namespace, &project);
+            if !has_network(&owner, &labels).await? {
+                continue;
+            }
+
+            let theirs = Side { namespace, labels };
+            let ours = Side { namespace: own_namespace, labels: json!({format!("{NETWORK_LABEL}{network}"): ""}) };
+            objects.confirm_lock().await?;
+            for object in admission(&joiner(objects), network, "owner", &theirs, &ours) {
+                owner.apply(&object, false).await?;
+            }
+            for object in admission(&joiner(objects), network, "joiner", &ours, &theirs) {
+                objects.apply(&object, false).await?;
+            }
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether one of the project's services admits the pods with these labels.
+async fn has_network(owner: &Objects, labels: &Value) -> anyhow::Result<bool> {
+    let selector = query(&[("labelSelector", &format!("{PROJECT_LABEL}={}", owner.project))]);
+    let policies = if_permitted(owner.items("NetworkPolicy", &(owner.collection("NetworkPolicy") + &selector)).await)?;
+
+    let rules = policies.iter().flatten().flat_map(|policy| meta::list_at(policy, &["spec", "ingress"]));
+    let mut peers = rules.flat_map(|rule| meta::list_at(rule, &["from"]));
+    Ok(peers.any(|peer| peer["podSelector"]["matchLabels"] == *labels))
+}
+
+async fn leave(objects: &Objects, network: &str, namespace: &str) -> anyhow::Result<()> {
+    let owner = in_namespace(objects, namespace, &objects.project);
+    let stub = |kind: &str, role| json!({"kind": kind, "metadata": {"name": name(&joiner(objects), network, role)}});
+
+    for kind in KINDS {
+        if if_permitted(owner.delete(&stub(kind, "owner")).await)?.is_none() {
+            let name = name(&joiner(objects), network, "owner");
+            eprintln!("warning: this user may not delete the {kind} {name} in {namespace}; ask its owner to do that");
+        }
+    }
+
+    // The policy goes last, because it is the record of the join.
+    for kind in KINDS.into_iter().rev() {
+        objects.delete(&stub(kind, "joiner")).await?;
+    }
+    Ok(())
+}
+
+/// Identifies the project in any namespace.
+fn joiner(objects: &Objects) -> String {
+    let digest = hash(format!("{}/{}", objects.api.namespace, objects.project));
+    dns_label(&format!("{}-{}", objects.project, &digest[..8]))
+}
+
+fn name(joiner: &str, network: &str, role: &str) -> String {
+    dns_label(&format!("join-{joiner}-{network}-{role}"))
+}
+
+/// The objects with which one side admits the other.
+fn admission(joiner: &str, network: &str, role: &str, own: &Side<'_>, other: &Side<'_>) -> [Value; 2] {
+    let metadata = json!({
+        "name": name(joiner, network, role),
+        "namespace": own.namespace,
+        "labels": {JOINED_BY_LABEL: joiner},
+        "annotations": {JOINED_WITH: format!("{network}/{}", other.namespace)},
+    });
+    let peer = json!({
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": other.namespace}},
+        "podSelector": {"matchLabels": other.labels},
+    });
+
+    let policy =
+        json!({"podSelector": {"matchLabels": own.labels}, "policyTypes": ["Ingress"], "ingress": [{"from": [peer]}]});
+    [("NetworkPolicy", policy), ("Service", json!({"clusterIP": "None"}))]
+        .map(|(kind, spec)| json!({"apiVersion": api_version(kind), "kind": kind, "metadata": metadata, "spec": spec}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_the_project_and_its_network_may_have_underscores() {
+        for (name, expected) in [
+            ("my-shop_default", &["my-shop/default"][..]),
+            ("my_shop_back", &["my/shop-back", "my-shop/back"]),
+            ("reverse-proxy", &[]),
+        ] {
+            let found: Vec<_> = readings(name).map(|(project, network)| format!("{project}/{network}")).collect();
+            assert_eq!(found, expected);
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! `skiff port-forward`: forwards local TCP ports to a pod, with one WebSocket for each connection.
+//!
+//! Source: the v4.channel.k8s.io protocol of port-forward. Channel 0 has the data and channel 1 an error, and each
+//! starts with the port number. Half-close on channel 255 is Skiff's extension, which other servers ignore.
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use skiff_client::{Api, Socket};
+use skiff_console::signals::interrupted;
+use skiff_json::Value;
+use skiff_operations::connection::{ClusterArgs, encode};
+use skiff_operations::discovery::Discovery;
+use skiff_operations::errors::format_error;
+use skiff_operations::names;
+use skiff_operations::polling::Poller;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, Notify};
+use tokio_tungstenite::tungstenite::Message;
+
+const CLOSE: u8 = 255;
+/// How long a connection that the client has closed stays open while the pod is silent.
+const LINGER: Duration = Duration::from_secs(60);
+
+/// Forward local ports to a pod
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// POD, or TYPE/NAME for one of the pods of a workload or Service
+    pod: String,
+    /// Ports by number or name; :REMOTE selects a free local port
+    #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
+    ports: Vec<String>,
+    /// IP addresses to listen on, or localhost
+    #[arg(long, default_value = "localhost", value_delimiter = ',')]
+    address: Vec<String>,
+    /// How long to wait for a running pod of a workload or Service
+    #[arg(long, default_value = "1m", value_name = "DURATION")]
+    pod_running_timeout: String,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// The selected pod, and the local and remote port of each argument.
+struct Target {
+    api: Api,
+    pod: String,
+    ports: Vec<(u16, u16)>,
+}
+
+struct Forwarder {
+    options: Options,
+    target: Mutex<Arc<Target>>,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let target = Arc::new(Target::find(&options).await?);
+    let interrupted = interrupted()?;
+    let forwarder = Arc::new(Forwarder { options, target: Mutex::new(target.clone()) });
+
+    for (index, (local, remote)) in target.ports.iter().enumerate() {
+        for listener in listen(&forwarder.options.address, *local).await? {
+            outln!("Forwarding from {} -> {remote}", listener.local_addr()?);
+            tokio::spawn(forwarder.clone().accept(listener, index));
+        }
+    }
+
+    interrupted.await;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Listens on the same port at all addresses. `localhost` includes `::1` where that is available.
+async fn listen(addresses: &[String], mut port: u16) -> anyhow::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::new();
+    for text in addresses {
+        let ip = if text == "localhost" { Ok(IpAddr::from(Ipv4Addr::LOCALHOST)) } else { text.parse() };
+        let ip = ip.ok().with_context(|| format!("--address {text:?} is neither an IP address nor localhost"))?;
+        let listener = TcpListener::bind((ip, port))
+            .await
+            .with_context(|| format!("cannot listen on port {port} of {ip}; choose another as LOCAL:REMOTE"))?;
+        port = listener.local_addr()?.port();
+        listeners.push(listener);
+        if text == "localhost" {
+            listeners.extend(TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await);
+        }
+    }
+    Ok(listeners)
+}
+
+impl Target {
+    async fn find(options: &Options) -> anyhow::Result<Target> {
+        let timeout = skiff_types::duration::parse_or_seconds(&options.pod_running_timeout);
+        let poller = Poller::new(Duration::from_millis(250), timeout.context("--pod-running-timeout")?);
+
+        let api = options.cluster.api()?;
+        let (kind, name) = options.pod.split_once('/').unwrap_or(("pods", &options.pod));
+        let discovery = Discovery::load(&api).await?;
+        let resource = discovery.find(kind)?;
+        let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
+
+        let pod = match resource.kind.as_str() {
+            "Pod" => object.clone(),
+            _ => {
+                let is_running =
+                    |pod: &Option<Value>| pod.as_ref().is_some_and(|pod| pod["status"]["phase"] == "Running");
+                poller.watch(|| names::best_pod(&api, &options.pod, &object), is_running).await?.unwrap_or_default()
+            }
+        };
+        let name = pod["metadata"]["name"].as_str().with_context(|| format!("{} has no pods", options.pod))?;
+        let phase = pod["status"]["phase"].as_str().unwrap_or("Pending");
+        ensure!(phase == "Running", "the pod {name} is {phase}, not Running; see `skiff explain pod {name}`");
+
+        let service = (resource.kind == "Service").then_some(&object);
+        let ports = options.ports.iter().map(|text| ports(text, service, &pod)).collect::<anyhow::Result<_>>()?;
+        Ok(Target { api, pod: name.to_owned(), ports })
+    }
+
+    async fn open(&self, index: usize) -> anyhow::Result<Socket> {
+        let namespace = encode(&self.api.namespace);
+        let pod = encode(&self.pod);
+        let port = self.ports[index].1;
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/portforward?ports={port}");
+        self.api.websocket(&path, "v4.channel.k8s.io").await
+    }
+}
+
+/// Resolves `[LOCAL:]REMOTE` to a local port and a pod port. For a Service, `REMOTE` is one of the Service's ports.
+fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u16, u16)> {
+    let (local, remote) = text.split_once(':').map_or((None, text), |(local, remote)| (Some(local), remote));
+    let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let is_tcp = |port: &Value| port["protocol"] == "TCP" || port["protocol"].is_null();
+    let pod_port = |name: &str| {
+        let containers = [list(&pod["spec"]["containers"]), list(&pod["spec"]["initContainers"])].concat();
+        let mut declared = containers.iter().flat_map(|container| list(&container["ports"])).filter(is_tcp);
+        let named = || number(&declared.find(|port| port["name"] == name)?["containerPort"]);
+        let port = name.parse().ok().filter(|port| *port > 0).or_else(named);
+        port.with_context(|| format!("{text}: {name:?} is neither a port from 1 to 65535 nor a TCP port of the pod"))
+    };
+
+    let (service_port, target) = match service {
+        None => pod_port(remote).map(|port| (port, port))?,
+        Some(service) => {
+            let tcp_ports: Vec<_> = list(&service["spec"]["ports"]).into_iter().filter(is_tcp).collect();
+            let numbers: Vec<_> = tcp_ports.iter().filter_map(|port| number(&port["port"])).collect();
+            let matching =
+                tcp_ports.iter().find(|port| port["name"] == remote || number(&port["port"]) == remote.parse().ok());
+            let port = matching.with_context(|| format!("{text}: the Service has only the TCP ports {numbers:?}"))?;
+            let service_port = number(&port["port"]).unwrap_or_default();
+            let named = port["targetPort"].as_str().map(pod_port).transpose()?;
+            (service_port, named.or(number(&port["targetPort"])).unwrap_or(service_port))
+        }
+    };
+
+    let local = match local {
+        None => service_port,
+        Some("") => 0,
+        Some(local) => local.parse().ok().with_context(|| format!("{text}: {local:?} is not a port up to 65535"))?,
+    };
+    Ok((local, target))
+}
+
+impl Forwarder {
+    async fn accept(self: Arc<Self>, listener: TcpListener, index: usize) {
+        loop {
+            let Ok((client, _)) = listener.accept().await else {
+                // Most likely out of descriptors; closing connections will free some.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                continue;
+            };
+
+            let forwarder = self.clone();
+            let port = listener.local_addr().map_or(0, |address| address.port());
+            outln!("Handling connection for {port}");
+            tokio::spawn(async move {
+                if let Err(error) = async { relay(client, forwarder.open(index).await?).await }.await {
+                    eprintln!("{}", format_error(&error.context(format!("forwarding port {port}"))));
+                }
+            });
+        }
+    }
+
+    /// After a failure, reloads the credentials and selects a pod again, because tokens expire and pods are replaced.
+    async fn open(&self, index: usize) -> anyhow::Result<Socket> {
+        let failed = self.target.lock().await.clone();
+        if let Ok(socket) = failed.open(index).await {
+            return Ok(socket);
+        }
+        let mut current = self.target.lock().await;
+        if Arc::ptr_eq(&current, &failed) {
+            *current = Arc::new(Target::find(&self.options).await?);
+        }
+        current.open(index).await
+    }
+}
+
+/// Copies both directions independently, until the pod closes the connection.
+async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
+    client.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut sink, mut stream) = socket.split();
+    let activity = Notify::new();
+
+    let upstream = async {
+        let mut buffer = vec![0; 32 << 10];
+        while let Ok(count @ 1..) = from_client.read(&mut buffer[1..]).await
+            && sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..=count]))).await.is_ok()
+        {}
+        // A broken socket is reported by the other direction, after it has delivered the pod's output.
+        let _ = sink.send(Message::Binary(Bytes::from_static(&[CLOSE, 0]))).await;
+        while tokio::time::timeout(LINGER, activity.notified()).await.is_ok() {}
+    };
+
+    let downstream = async {
+        let mut has_started = [false; 2];
+        while let Some(message) = stream.next().await {
+            let data = match message.context("the connection to the server was lost")? {
+                Message::Binary(data) if data.first().is_some_and(|channel| *channel < 2) => data,
+                Message::Close(_) => break,
+                _ => continue,
+            };
+
+            let channel = usize::from(data[0]);
+            let is_first = !has_started[channel];
+            has_started[channel] = true;
+            let payload = data.get(if is_first { 3 } else { 1 }..).unwrap_or_default();
+            if channel == 1 && !payload.is_empty() {
+                bail!("{}", String::from_utf8_lossy(payload));
+            }
+            if to_client.write_all(payload).await.is_err() {
+                break;
+            }
+            activity.notify_one();
+        }
+        Ok(())
+    };
+
+    tokio::select! { () = upstream => Ok(()), outcome = downstream => outcome }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn resolves_ports_of_pods_and_services() {
+        let pod = json!({"spec": {"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]}});
+        let service = json!({"spec": {"ports": [{"name": "web", "port": 80, "targetPort": "http"},
+            {"port": 443, "targetPort": 8443}, {"port": 53, "protocol": "UDP"}]}});
+        let check = |text: &str, service: Option<&Value>, expected: Option<(u16, u16)>| {
+            assert_eq!(ports(text, service, &pod).ok(), expected, "{text}");
+        };
+
+        check("5000", None, Some((5000, 5000)));
+        check(":http", None, Some((0, 8080)));
+        check("1:2", None, Some((1, 2)));
+        check("web", Some(&service), Some((80, 8080)));
+        check("9000:443", Some(&service), Some((9000, 8443)));
+
+        for bad in ["53", "8080", "x"] {
+            check(bad, Some(&service), None);
+        }
+
+        for bad in ["", "0", "70000", "x:80", "1:2:3", "80:"] {
+            check(bad, None, None);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! `skiff reboot`: has the leader reboot machines one at a time, and follows its progress.
+
+mod report;
+
+use anyhow::{Context as _, anyhow, ensure};
+use skiff_client::{Api, ApiError};
+use skiff_console::print::print_text;
+use skiff_console::progress::ProgressArgs;
+use skiff_json::json;
+use skiff_operations::connection::KubeconfigArgs;
+use skiff_operations::debug;
+use skiff_operations::polling::Poller;
+use skiff_server::reboots::{Overview, PATH, Request, Run, Selection, Step};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The leader queries every selected node first.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Reboot machines one at a time, and move their pods away first
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("what").required(true))]
+pub struct Options {
+    /// The nodes whose machines to reboot
+    #[arg(group = "what", value_name = "NODE")]
+    nodes: Vec<String>,
+    /// Reboot every machine
+    #[arg(long, group = "what")]
+    all: bool,
+    /// Reboot the machines that have the file /run/reboot-required
+    #[arg(long, group = "what")]
+    needed: bool,
+    /// Show the current or last run, and the maintenance window
+    #[arg(long, group = "what")]
+    status: bool,
+    /// Continue a run that has stopped, or follow one that is in progress
+    #[arg(long, group = "what")]
+    resume: bool,
+    /// End the run; a machine that is already rebooting is still taken back into use
+    #[arg(long, group = "what")]
+    cancel: bool,
+    /// Only print the order, and what would be interrupted for about how long
+    #[arg(long, conflicts_with_all = ["status", "resume", "cancel"])]
+    dry_run: bool,
+    /// Stop the run if a machine takes longer to drain, to return, or to recover its pods and volumes
+    #[arg(long, value_name = "DURATION", default_value = "15m", conflicts_with_all = ["status", "resume", "cancel"], value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
+    timeout: u32,
+    #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
+    cluster: KubeconfigArgs,
+}
+
+impl Options {
+    fn request(&self) -> Request {
+        let selection = match self {
+            Options { resume: true, .. } => return Request::Resume,
+            Options { cancel: true, .. } => return Request::Cancel,
+            Options { all: true, .. } => Selection::All,
+            Options { needed: true, .. } => Selection::Needed,
+            _ => Selection::Named(self.nodes.iter().cloned().collect()),
+        };
+        Request::Start { selection, timeout_seconds: self.timeout.into(), dry_run: self.dry_run }
+    }
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    ensure!(options.timeout > 0, "--timeout must be longer than 0; the default is 15m");
+    let api = Api::load(&options.cluster.source())?;
+    if options.status {
+        print_text(&report::status(&read(&api).await.map_err(explain)?))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    // A request is never repeated, because the first one's run may be over by then.
+    let response = debug::within(REQUEST_TIMEOUT, api.post(PATH, &json!(options.request()))).await;
+    let Overview { run, plan, .. } = skiff_json::from_value(response.map_err(explain)?)?;
+    if let Some(plan) = &plan {
+        print_text(&report::plan(plan))?;
+    }
+    let Some(run) = run else { return Ok(ExitCode::SUCCESS) };
+
+    let run = follow(&api, run, options.progress).await?;
+    print_text(&report::outcome(&run, options.cancel)?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn explain(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(ApiError { code: 403, .. }) => anyhow!("this needs the role cluster-admin"),
+        Some(ApiError { code: 404, .. }) => anyhow!("a server runs an older release; run `skiff upgrade`"),
+        Some(ApiError { code: 409, status }) => anyhow!("{}", status["message"].as_str().unwrap_or_default()),
+        _ => error,
+    }
+}
+
+async fn read(api: &Api) -> anyhow::Result<Overview> {
+    Ok(skiff_json::from_value(debug::within(READ_TIMEOUT, api.get(PATH)).await?)?)
+}
+
+/// Fails while machines are being rebooted. An older server has no such runs.
+pub(super) async fn ensure_none(api: &Api) -> anyhow::Result<()> {
+    let run = match read(api).await {
+        Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 404, .. })) => None,
+        overview => overview.context("checking for a reboot in progress")?.run,
+    };
+
+    let is_running = run.is_some_and(|run| !run.is_over && run.stop.is_none());
+    ensure!(
+        !is_running,
+        "machines are being rebooted; wait with `skiff reboot --resume`, or run `skiff reboot --cancel`"
+    );
+    Ok(())
+}
+
+/// Returns the run once it is over or has stopped. The API may be down for as long as a machine is.
+async fn follow(api: &Api, mut run: Run, progress: ProgressArgs) -> anyhow::Result<Run> {
+    let step = progress.step(report::activity(&run));
+    let outage_max = Duration::from_secs(run.timeout_seconds) + READ_TIMEOUT * 6;
+
+    while !run.is_over && run.stop.is_none() {
+        let poller = Poller::new(POLL_INTERVAL, outage_max);
+        poller.pause().await;
+
+        let is_transient = |error: &anyhow::Error| {
+            step.set_message(format!("{}; the API does not respond", report::activity(&run)));
+            !matches!(error.downcast_ref(), Some(ApiError { code: 401 | 403, .. }))
+        };
+        let overview = poller.retry(|| read(api), is_transient).await.map_err(|error| {
+            let activity = report::activity(&run);
+            anyhow!("lost sight of the run at \"{activity}\" ({error:#}); check that machine, then run `skiff reboot --status`")
+        })?;
+
+        let latest = overview.run.filter(|latest| latest.started == run.started);
+        let latest = latest.context("another run has begun, so the result is unknown; see `skiff reboot --status`")?;
+        for (before, after) in run.machines.iter().zip(&latest.machines) {
+            if before.step != after.step && after.step == Step::Done {
+                print_text(&report::machine(after))?;
+            }
+        }
+
+        run = latest;
+        step.set_message(report::activity(&run));
+    }
+    Ok(run)
+}

@@ -1,0 +1,110 @@
+//! Adds headings and the examples of `examples.txt` to `--help`.
+
+use clap::Command;
+
+/// The headings of `skiff --help`, each with its commands.
+pub const GROUPS: [(&str, &[&str]); 9] = [
+    ("Getting started", &["up", "down", "demo", "dashboard"]),
+    ("Workloads", &["apply", "diff", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
+    ("Images and standalone containers", &["build", "builder", "image", "container", "run", "ps", "stop", "rm"]),
+    ("Troubleshooting", &["status", "doctor", "alerts", "log-level", "timeline", "explain", "drill", "policy"]),
+    ("Machines", &["cluster", "install", "uninstall", "server", "agent", "node-shutdown"]),
+    ("Cluster administration", &["upgrade", "reboot", "member", "drain", "uncordon", "rebalance", "gateway"]),
+    ("Data", &["volume", "storage", "backup", "recover", "start-empty"]),
+    ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
+    ("Other", &["store", "completion", "version", "help"]),
+];
+
+/// Lists the commands under headings. clap has headings only for flags, so the list becomes part of the template.
+pub fn with_groups(root: Command) -> Command {
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+    let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
+    let is_present = |name: &str| name == "help" || root.find_subcommand(name).is_some();
+
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for name in names.iter().filter(|name| is_present(name)) {
+            // clap adds `help` later.
+            let about = root.find_subcommand(name).and_then(Command::get_about);
+            let about = about.map_or("Print this message or the help of a command".into(), ToString::to_string);
+            template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
+        }
+    }
+
+    let absent: Vec<_> =
+        GROUPS.iter().flat_map(|(_, names)| *names).copied().filter(|name| !is_present(name)).collect();
+    if !absent.is_empty() {
+        template += &format!("\n{header}Only in the full binary for Linux:{header:#}\n  {}\n", absent.join(", "));
+    }
+
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    root.help_template(template)
+}
+
+/// The flags that `-h` shows for the commands that run a machine, which have up to a hundred.
+const COMMON_MACHINE_FLAGS: [&str; 19] = [
+    "advertise",
+    "backup-incremental",
+    "backup-interval",
+    "backup-recipient",
+    "backup-s3",
+    "config",
+    "data-dir",
+    "disable",
+    "dry-run",
+    "join",
+    "name",
+    "no-agent",
+    "node-external-ip",
+    "node-ip",
+    "node-label",
+    "server",
+    "tls-san",
+    "token",
+    "virtual-ip",
+];
+
+/// Leaves the other flags of those commands to `--help`.
+pub fn with_short_summaries(root: Command) -> Command {
+    let shorten = |command: Command| {
+        let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let command = command.mut_args(|arg| {
+            let is_common = arg.get_long().is_none_or(|name| COMMON_MACHINE_FLAGS.contains(&name));
+            arg.hide_short_help(!is_common)
+        });
+        command
+            .after_help(format!("These are the common flags; --help lists all.\n\n{examples}"))
+            .after_long_help(examples)
+    };
+    let shorten_roles = |parent: Command| parent.mut_subcommand("server", shorten).mut_subcommand("agent", shorten);
+    shorten_roles(root).mut_subcommand("install", shorten_roles)
+}
+
+pub fn examples() -> impl Iterator<Item = &'static str> {
+    include_str!("examples.txt").lines().filter(|line| !line.starts_with('#'))
+}
+
+/// Adds its examples to `command`, which is invoked as `path`, and to each of its subcommands.
+pub fn with_examples(command: Command, path: &str) -> Command {
+    with_examples_from(&examples().collect::<Vec<_>>(), command, path)
+}
+
+fn with_examples_from(candidates: &[&str], command: Command, path: &str) -> Command {
+    let is_own = |line: &&str| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
+    let own_examples: Vec<_> = candidates.iter().copied().filter(is_own).collect();
+
+    let command = command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        with_examples_from(&own_examples, subcommand, &path)
+    });
+
+    match own_examples.is_empty() {
+        true => command,
+        false if path == "skiff" => {
+            command.after_help("Examples:\n  skiff up\n  skiff apply -f manifests/hello\n  skiff get pods")
+        }
+        false => command.after_help(format!("Examples:\n  {}", own_examples.join("\n  "))),
+    }
+}

@@ -1,0 +1,151 @@
+//! Replaces the data of replicated volumes with the copies that their nodes have received.
+//!
+//! An annotation on the PersistentVolume keeps pods from starting until the data is complete. It outlives this command,
+//! so that an interruption never leaves a pod on an empty or partial volume.
+
+use super::restore::{EXIT_MARGIN, Restore, Target, check_restartable, delete_pods};
+use super::saved::MERGE_PATCH;
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use skiff_client::Api;
+use skiff_json::json;
+use skiff_operations::errors::is_missing;
+use skiff_operations::polling::Poller;
+use skiff_operations::replicated::{Pool, call};
+use skiff_operations::whatif::WhatIf;
+use skiff_types::meta;
+use skiff_types::replicated::image_of;
+use skiff_types::volume_moves::{Move, RESTORING, is_restoring};
+use skiff_types::volume_restores::ReplicatedAction;
+use skiff_view::View;
+use std::time::Duration;
+
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+/// The values of the annotation: the volume still has its former data, or it has not.
+const INTACT: &str = "intact";
+pub const INCOMPLETE: &str = "incomplete";
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Leaves the volumes held, for [`release`].
+pub async fn run(api: &Api, pool: &Pool, restores: &[&Restore]) -> anyhow::Result<()> {
+    if let Err(error) = set_aside(api, restores).await {
+        let intact = restores.iter().copied().filter(|restore| restore.replaces_data).collect();
+        release(api, intact).await.with_context(|| format!("{error:#}"))?;
+        return Err(error);
+    }
+
+    for Restore { id, volume, node, target, .. } in restores {
+        let failed = || format!("writing the data of {volume}, for which its pods wait");
+        annotate(api, &volume.name, Some(INCOMPLETE)).await?;
+        if matches!(target, Target::Image { exists: false, .. }) {
+            call::<()>(api, pool.machine()?, volume, ReplicatedAction::Create).await.with_context(failed)?;
+        }
+
+        let action = ReplicatedAction::Fill { copy: id.clone(), revision: revision(api).await? };
+        call::<()>(api, node, volume, action).await.with_context(failed)?;
+    }
+    Ok(())
+}
+
+/// Stops the pods, and copies the present data to the trash. It changes no volume's data.
+async fn set_aside(api: &Api, restores: &[&Restore]) -> anyhow::Result<()> {
+    for restore in restores {
+        hold(api, restore).await?;
+    }
+    for restore in restores {
+        stop_pods(api, restore).await?;
+    }
+
+    for restore in restores.iter().filter(|restore| restore.replaces_data) {
+        let action = ReplicatedAction::SetAside { revision: revision(api).await? };
+        let saved = call::<()>(api, &restore.node, &restore.volume, action).await;
+        saved.with_context(|| format!("copying the present data of {} to the trash", restore.volume))?;
+    }
+    Ok(())
+}
+
+async fn load_view(api: &Api) -> anyhow::Result<View> {
+    Ok(WhatIf::load_with(api, &[("storage.k8s.io", "volumeattachments")]).await?.view)
+}
+
+/// Returns once no node has the held volume attached.
+async fn stop_pods(api: &Api, restore: &Restore) -> anyhow::Result<()> {
+    let is_attached = |view: &View| view.attachments_of(&restore.volume.name).next().is_some();
+    let view = load_view(api).await?;
+    if !is_attached(&view) {
+        return Ok(());
+    }
+
+    check_restartable(&view, restore)?;
+    let grace = delete_pods(api, &view, restore, None).await?;
+
+    let view =
+        Poller::new(POLL_INTERVAL, grace + EXIT_MARGIN).watch(|| load_view(api), |view| !is_attached(view)).await?;
+    ensure!(!is_attached(&view), "a node is still using {}; see `kubectl get volumeattachments`", restore.volume);
+    Ok(())
+}
+
+/// Holds a volume whose storage is lost, and deletes its pods and attachments without a confirmation.
+pub async fn abandon(api: &Api, restore: &Restore) -> anyhow::Result<()> {
+    hold(api, restore).await?;
+    let view = load_view(api).await?;
+    delete_pods(api, &view, restore, Some(0)).await?;
+
+    for attachment in view.attachments_of(&restore.volume.name) {
+        let path = format!("/apis/storage.k8s.io/v1/volumeattachments/{}", attachment.name);
+        let delete = async {
+            api.delete(&path, &json!({})).await?;
+            api.patch(&path, MERGE_PATCH, &json!({"metadata": {"finalizers": null}})).await
+        };
+        match delete.await {
+            Err(error) if !is_missing(&error) => return Err(error.context(format!("detaching {}", restore.volume))),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Keeps pods from starting on a replicated volume, and returns it.
+pub async fn hold(api: &Api, restore: &Restore) -> anyhow::Result<PersistentVolume> {
+    let path = format!("{VOLUMES}/{}", restore.volume.name);
+    let volume: PersistentVolume = skiff_json::from_value(api.get(&path).await?)?;
+    let is_planned =
+        image_of(&volume).is_some_and(|image| !restore.is_replicated() || image == restore.volume.directory);
+    let is_moving = Move::of(&volume).is_some_and(|moving| moving.phase.is_active());
+    ensure!(is_planned && !is_moving, "{} was moved meanwhile", restore.volume);
+    if is_restoring(&volume) {
+        return Ok(volume);
+    }
+
+    let state = if restore.replaces_data { INTACT } else { INCOMPLETE };
+    let metadata = json!({"resourceVersion": volume.metadata.resource_version, "annotations": {RESTORING: state}});
+    Ok(skiff_json::from_value(api.patch(&path, MERGE_PATCH, &json!({"metadata": metadata})).await?)?)
+}
+
+/// Whether a restore has begun to write to a volume, whose data is then not worth keeping.
+pub fn is_incomplete(volume: &PersistentVolume) -> bool {
+    volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(RESTORING))
+        .is_some_and(|state| state == INCOMPLETE)
+}
+
+pub async fn release(api: &Api, restores: Vec<&Restore>) -> anyhow::Result<()> {
+    for restore in restores {
+        annotate(api, &restore.volume.name, None).await?;
+    }
+    Ok(())
+}
+
+async fn annotate(api: &Api, volume: &str, state: Option<&str>) -> anyhow::Result<()> {
+    let patch = json!({"metadata": {"annotations": {RESTORING: state}}});
+    let patched = api.patch(&format!("{VOLUMES}/{volume}"), MERGE_PATCH, &patch).await;
+    patched.map(drop).with_context(|| format!("updating the volume {volume}"))
+}
+
+async fn revision(api: &Api) -> anyhow::Result<u64> {
+    let list = api.get(&format!("{VOLUMES}?limit=1")).await?;
+    meta::str_at(&list, &["metadata", "resourceVersion"]).parse().context("reading the store's revision")
+}

@@ -1,0 +1,6 @@
+//! Plans the installation of the systemd service, and removes what it has left.
+
+pub mod data;
+pub mod membership;
+pub mod mounts;
+pub mod plan;

@@ -1,0 +1,6 @@
+//! Tests that need the whole command line of the full binary.
+
+mod config_file;
+mod help;
+mod install_flags;
+mod kubectl_habits;

@@ -1,0 +1,119 @@
+//! The flags `--wait` and `--atomic` of `skiff apply`, and the objects that they cover.
+
+use crate::connection::encode;
+use crate::deploy::{Journal, SETTLE_TIME, Target, TargetKind, Waiter};
+use skiff_client::{Api, ApiError};
+use skiff_console::progress::ProgressArgs;
+use skiff_json::Value;
+use skiff_reconcile::deploy::{Goal, reload};
+use skiff_types::duration::parse_or_seconds as duration;
+use skiff_types::meta;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+#[derive(clap::Args, Debug, Default)]
+pub struct WaitFlags {
+    /// Wait until the workloads are ready and the Jobs complete, and stop with the cause if one fails
+    #[arg(long)]
+    wait: bool,
+    /// Wait, and restore the previous objects after a failure or Ctrl-C; no PVC is deleted
+    #[arg(long)]
+    atomic: bool,
+    /// How long to wait, such as 90s or 5m
+    #[arg(long, visible_alias = "timeout", default_value = "10m", value_name = "DURATION", value_parser = duration)]
+    wait_timeout: Duration,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+/// An object of the files.
+pub struct Planned<'a> {
+    pub target: Target,
+    pub document: &'a Value,
+}
+
+impl WaitFlags {
+    /// Runs `write`, which applies the objects, and then does what the flags request.
+    pub async fn deploy(
+        &self,
+        api: &Api,
+        mut objects: Vec<Planned<'_>>,
+        write: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        if !self.wait && !self.atomic {
+            return write.await;
+        }
+
+        let dependents = dependents(api, &objects).await?;
+        objects.extend(dependents.into_iter().map(|target| Planned { target, document: &Value::Null }));
+        let workloads = objects.iter().filter(|object| object.target.is_workload());
+        let goals: Vec<_> = workloads.map(|object| (object.target.clone(), Goal::Complete)).collect();
+
+        let waiter = Waiter {
+            name_label: None,
+            api,
+            selector: String::new(),
+            timeout: self.wait_timeout,
+            settle_time: SETTLE_TIME,
+            is_quiet: self.progress.quiet,
+        };
+        let deploy = async {
+            write.await?;
+            waiter.until(&goals).await
+        };
+        if !self.atomic {
+            return deploy.await;
+        }
+
+        let mut journal = Journal::default();
+        for Planned { target, document } in objects {
+            let before = target.read(api).await?;
+            let sets_replicas =
+                !document["spec"]["replicas"].is_null() || before.as_ref().is_some_and(has_applied_replicas);
+            journal.record(target, before, sets_replicas);
+        }
+        journal.guard(&waiter, deploy, async { Ok(()) }).await
+    }
+}
+
+/// If so, omitting `replicas` resets them.
+fn has_applied_replicas(live: &Value) -> bool {
+    let mut entries = meta::list_at(live, &["metadata", "managedFields"]).iter();
+    entries.any(|entry| entry["operation"] == "Apply" && !entry["fieldsV1"]["f:spec"]["f:replicas"].is_null())
+}
+
+/// The workloads outside the files that roll when a ConfigMap or Secret of the files changes.
+async fn dependents(api: &Api, objects: &[Planned<'_>]) -> anyhow::Result<Vec<Target>> {
+    let targets = || objects.iter().map(|object| &object.target);
+    let sources = targets().filter(|target| matches!(target.kind.built_in(), Some("ConfigMap" | "Secret")));
+    let namespaces: BTreeSet<_> = sources.map(|target| &target.namespace).collect();
+
+    let mut found = Vec::new();
+    for namespace in namespaces {
+        let is_in_files = |kind: &str, name: &str| {
+            targets().any(|target| target.namespace == *namespace && target.kind.is(kind) && target.name == name)
+        };
+        for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
+            let collection = format!("/apis/apps/v1/namespaces/{}/{}s", encode(namespace), kind.to_lowercase());
+            let list = match api.get(&collection).await {
+                Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => continue,
+                list => list?,
+            };
+
+            for workload in meta::list_at(&list, &["items"]) {
+                let name = meta::name(workload);
+                let is_affected = reload::sources(workload).iter().any(|(kind, name)| is_in_files(kind, name));
+                if is_affected && !is_in_files(kind, name) {
+                    found.push(Target {
+                        label: format!("{}.apps/{name}", kind.to_lowercase()),
+                        path: format!("{collection}/{name}"),
+                        kind: TargetKind::BuiltIn(kind.into()),
+                        namespace: namespace.clone(),
+                        name: name.into(),
+                    });
+                }
+            }
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,105 @@
+//! The findings of `skiff doctor`, and the requests that collect them from nodes.
+
+use crate::health;
+use anyhow::Context as _;
+use serde::de::DeserializeOwned;
+use skiff_base::escape::Escape as _;
+use skiff_client::Api;
+use skiff_health::{Kind, Problem, Report, Severity, Subject};
+use skiff_json::Value;
+use std::time::Duration;
+
+/// The number of nodes queried concurrently.
+pub const CONCURRENCY: usize = 16;
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub struct DoctorReport {
+    pub passed: Vec<String>,
+    pub faults: Vec<String>,
+    /// Findings that may clear by themselves. They do not change the exit code.
+    pub warnings: Vec<String>,
+    /// Skipped checks, each with the reason.
+    pub untested: Vec<String>,
+    /// The problems among the faults and warnings.
+    pub tested: Vec<(Kind, Subject)>,
+    /// The rest of the cluster's list of problems. It changes the exit code on request.
+    pub listed: Option<Report>,
+}
+
+impl DoctorReport {
+    /// Adds a problem that this command has just observed.
+    pub fn add_tested(&mut self, problem: &Problem) {
+        let is_fault = problem.severity.needs_a_person() && problem.kind != Kind::VolumeFull;
+        let findings = if is_fault { &mut self.faults } else { &mut self.warnings };
+        findings.push(health::line(problem));
+        self.tested.push((problem.kind, problem.subject.clone()));
+    }
+
+    fn listed(&self, severity: Severity) -> impl Iterator<Item = String> {
+        let problems = self.listed.iter().flat_map(|report| &report.problems);
+        problems.filter(move |problem| problem.severity == severity).map(health::line)
+    }
+
+    /// Formats one line per finding, then `summary` and the verdict.
+    pub fn text(&self, summary: &str) -> String {
+        let critical: Vec<_> = self.listed(Severity::Critical).collect();
+        let warnings: Vec<_> = self.warnings.iter().cloned().chain(self.listed(Severity::Warning)).collect();
+        let untested: Vec<_> = self.untested.iter().cloned().chain(self.listed(Severity::Unknown)).collect();
+
+        let verdict = match (self.faults.len(), untested.len()) {
+            (0, _) if !critical.is_empty() => format!("critical problems: {}", critical.len()),
+            (0, 0) if warnings.is_empty() => "nothing is wrong".into(),
+            (0, 0) => format!("no faults found, warnings: {}", warnings.len()),
+            (0, untested) => format!("no faults found, not tested: {untested}"),
+            (faults, _) => format!("faults: {faults}"),
+        };
+
+        let lines = (self.passed.iter().map(|line| format!("ok: {line}")))
+            .chain(self.faults.iter().cloned())
+            .chain(critical.iter().map(|line| format!("critical: {line}")))
+            .chain(warnings.iter().map(|line| format!("warning: {line}")))
+            .chain(self.listed(Severity::Notice).map(|line| format!("notice: {line}")))
+            .chain(untested.iter().map(|line| format!("not tested: {line}")))
+            .chain([format!("{summary}; {verdict}")]);
+        // Strip control characters so that text from a node cannot control the terminal.
+        lines.map(|line| line.one_line() + "\n").collect()
+    }
+}
+
+/// Calls a route of a node's agent. A null `body` sends none.
+pub async fn call_node<T: DeserializeOwned>(
+    api: &Api,
+    method: &str,
+    node: &str,
+    route: &str,
+    body: &Value,
+) -> anyhow::Result<T> {
+    let (media, body) = if body.is_null() { ("", String::new()) } else { ("application/json", body.to_string()) };
+    let path = format!("/api/v1/nodes/{node}/proxy/{route}");
+    let response = tokio::time::timeout(NODE_TIMEOUT, api.call(method, &path, media, body.into())).await;
+    Ok(skiff_json::from_value(response.context("no response within a minute")??)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_is_reported_only_if_every_check_ran() {
+        let text = |faults, untested| {
+            DoctorReport {
+                faults: vec!["f\x1b".into(); faults],
+                untested: vec!["u".into(); untested],
+                ..Default::default()
+            }
+            .text("s")
+        };
+        assert_eq!(text(0, 0), "s; nothing is wrong\n");
+        assert_eq!(text(0, 1), "not tested: u\ns; no faults found, not tested: 1\n");
+        assert_eq!(text(1, 1), "f\\u001b\nnot tested: u\ns; faults: 1\n");
+
+        let report = DoctorReport { warnings: vec!["w".into()], ..Default::default() };
+        assert_eq!(report.text("s"), "warning: w\ns; no faults found, warnings: 1\n");
+    }
+}

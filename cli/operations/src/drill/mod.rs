@@ -1,0 +1,5 @@
+//! Predicts and measures what the loss of a node does to its pods.
+
+pub mod measure;
+pub mod predict;
+pub mod survey;

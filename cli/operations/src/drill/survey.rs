@@ -1,0 +1,247 @@
+//! `skiff drill` without a node: what would not survive the loss of each machine, and how to fix that.
+
+use super::predict::{DownReason, POLICY_RESOURCES, PodOutcome, plan};
+use crate::health::{self, Part};
+use crate::objects::items;
+use crate::relays::{ADD_RELAY, dependent_pair};
+use crate::storage;
+use crate::whatif::WhatIf;
+use skiff_client::Api;
+use skiff_client::addresses::VirtualIpStatus;
+use skiff_health::{Problem, SubjectKind};
+use skiff_proto::fleet::Member;
+use skiff_storage::status::{MachineState, Status};
+use skiff_types::fencing::only_node;
+use skiff_types::local_volumes::LocalVolume;
+use skiff_types::meta;
+use skiff_view::claims::claim_of;
+use skiff_view::{Key, Pod, View};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+const ADD_VIRTUAL_IP: &str = "restart one server with --virtual-ip ADDRESS, an unused address of the servers' subnet";
+const TWO_MACHINES: &str = "\nWith two machines, the loss of a server stops the API. A site stays up if both machines \
+    are servers, the cluster has a --virtual-ip, and each machine runs a replica. To make an agent a server, see \
+    \"Two machines\" in docs/tasks/high-availability.md.\n";
+const FIND_ANOTHER_NODE: &str = "let another node run it: check its selectors, requests and quota, or add a node";
+
+/// The objects that publish addresses: their kind, their list, and where the first address is.
+const PUBLISHERS: [(&str, &str, &str); 3] = [
+    ("service", "/api/v1/services", "/status/loadBalancer/ingress/0/ip"),
+    ("ingress", "/apis/networking.k8s.io/v1/ingresses", "/status/loadBalancer/ingress/0/ip"),
+    ("gateway", "/apis/gateway.networking.k8s.io/v1/gateways", "/status/addresses/0/value"),
+];
+
+struct Risk {
+    problem: String,
+    fix: String,
+}
+
+fn risk(problem: impl Into<String>, fix: impl Into<String>) -> Risk {
+    Risk { problem: problem.into(), fix: fix.into() }
+}
+
+struct Facts {
+    cluster: WhatIf,
+    members: Vec<Member>,
+    virtual_ip: Option<VirtualIpStatus>,
+    storage: Option<Status>,
+    /// The addresses of the kubeconfig's server.
+    api_ips: BTreeSet<IpAddr>,
+    /// Objects with their first published address.
+    published: Vec<(String, IpAddr)>,
+}
+
+pub async fn report(api: &Api) -> anyhow::Result<String> {
+    let facts = Facts::load(api).await?;
+    let nodes = facts.cluster.view.nodes.iter().map(|(key, _)| key.name.as_str());
+    let machines: BTreeSet<_> = nodes.chain(facts.members.iter().map(|member| member.name.as_str())).collect();
+
+    let layout = if machines.len() == 2 { TWO_MACHINES } else { "" };
+
+    let mut text = String::new();
+    let mut needed = Vec::new();
+    for machine in machines {
+        let risks = facts.risks(machine)?;
+        if risks.is_empty() {
+            text += &format!("{machine}: can be lost\n");
+            continue;
+        }
+
+        text += &format!("{machine}: cannot be lost\n");
+        text.extend(risks.iter().map(|Risk { problem, fix }| format!("  {problem}\n    fix: {fix}\n")));
+        needed.push(machine);
+    }
+
+    let problems = current_problems(api).await;
+    Ok(match needed.is_empty() {
+        true if !problems.is_empty() => format!("{text}\nThat holds only once these problems are solved:\n{problems}"),
+        true => text + "\nEverything survives the loss of any one machine.\n",
+        false => format!("{text}{problems}{layout}\nYou cannot afford to lose: {}\n", needed.join(", ")),
+    })
+}
+
+/// A failover relies on the other machines, the quorum and the storage.
+async fn current_problems(api: &Api) -> String {
+    let bears_on_failover = |problem: &Problem| {
+        let is_shared =
+            matches!(problem.subject.kind, SubjectKind::Cluster | SubjectKind::Machine | SubjectKind::Storage);
+        is_shared && problem.severity.needs_a_person()
+    };
+    let lines = match health::read(api, Part::All).await {
+        Ok(report) => health::problem_lines(&report, bears_on_failover),
+        Err(error) => {
+            eprintln!("warning: cannot read the cluster's current problems: {error:#}");
+            Vec::new()
+        }
+    };
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+impl Facts {
+    async fn load(api: &Api) -> anyhow::Result<Facts> {
+        let mut published = Vec::new();
+        for (kind, path, pointer) in PUBLISHERS {
+            let list = match api.get(path).await {
+                Err(error) if crate::errors::is_missing(&error) => continue,
+                list => list?,
+            };
+            published.extend(items(&list).filter_map(|object| {
+                let address = object.pointer(pointer)?.as_str()?.parse().ok()?;
+                Some((format!("{kind} {}/{}", meta::namespace(object), meta::name(object)), address))
+            }));
+        }
+
+        // Behind a proxy, the name may not resolve here.
+        let resolved = tokio::net::lookup_host(api.host()).await.into_iter().flatten();
+        Ok(Facts {
+            api_ips: resolved.map(|address| address.ip()).collect(),
+            cluster: WhatIf::load_with(api, &POLICY_RESOURCES).await?,
+            members: api.members().await?,
+            virtual_ip: api.addresses().await?.virtual_ip,
+            storage: storage::status_if_enabled(api).await?,
+            published,
+        })
+    }
+
+    fn risks(&self, machine: &str) -> anyhow::Result<Vec<Risk>> {
+        let mut risks = Vec::from_iter(self.quorum_risk(machine));
+        let has_quorum = risks.is_empty();
+
+        risks.extend(self.address_risks(machine));
+        risks.extend(self.relay_risk(machine));
+        risks.extend(self.storage_risk(machine));
+        if let Some(node) = self.cluster.view.nodes.get(&Key::new("", machine)) {
+            let hostname = skiff_types::local_volumes::hostname_of(node).unwrap_or(machine);
+            risks.extend(self.volume_risks([machine, hostname]));
+            risks.extend(self.workload_risks(machine, has_quorum)?);
+        }
+        Ok(risks)
+    }
+
+    fn quorum_risk(&self, machine: &str) -> Option<Risk> {
+        let voters: Vec<_> = self.members.iter().filter(|member| member.role != "learner").collect();
+        let remaining = voters.iter().filter(|member| member.status != "down" && member.name != machine).count();
+
+        let fix = match voters.iter().find(|member| member.status == "down") {
+            Some(down) => format!("start or replace the server {}", down.name),
+            None => "run three servers; `skiff token create --server` prints the command to join one".into(),
+        };
+        (remaining * 2 <= voters.len()).then(|| risk("the API loses its quorum, so no pod is replaced", fix))
+    }
+
+    fn address_risks(&self, machine: &str) -> Vec<Risk> {
+        let node = self.cluster.view.nodes.get(&Key::new("", machine));
+        let node_ips = node.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
+        let servers = self.members.iter().filter(|member| member.name == machine);
+        let mut machine_ips: BTreeSet<IpAddr> = node_ips.flat_map(|entry| entry.address.parse()).collect();
+        machine_ips.extend(servers.flat_map(|member| member.api_addr.parse()).map(|address: SocketAddr| address.ip()));
+
+        let mut risks = Vec::new();
+        let (api_fix, site_fix) = match &self.virtual_ip {
+            None => (ADD_VIRTUAL_IP.to_owned(), ADD_VIRTUAL_IP),
+            Some(status) => {
+                if status.candidates == [machine] {
+                    let problem = format!("no other server can take the virtual IP {}", status.address);
+                    risks.push(risk(problem, "run another server on its subnet; `skiff doctor` shows why none does"));
+                }
+                (format!("set its server to https://{}", status.api), "set externalTrafficPolicy to Cluster")
+            }
+        };
+
+        if !self.api_ips.is_empty() && self.api_ips.is_subset(&machine_ips) {
+            risks.push(risk("kubectl stops working: this kubeconfig names only this machine", api_fix));
+        }
+        for (object, address) in self.published.iter().filter(|(_, address)| machine_ips.contains(address)) {
+            risks.push(risk(format!("{object} stops responding at {address}"), site_fix));
+        }
+        risks
+    }
+
+    fn relay_risk(&self, machine: &str) -> Option<Risk> {
+        let (one, other) = dependent_pair(&self.cluster.view, machine)?;
+        Some(risk(format!("it is the only relay between the pods on {one} and {other}"), ADD_RELAY))
+    }
+
+    fn storage_risk(&self, machine: &str) -> Option<Risk> {
+        let status = self.storage.as_ref()?;
+        let machine_status =
+            status.machines.iter().find(|other| other.node == machine && other.state != MachineState::Down)?;
+        let monitors = status.machines.iter().filter(|other| other.monitor == Some(true)).count();
+
+        (status.copies < 3 || machine_status.monitor == Some(true) && monitors < 3).then(|| {
+            risk(
+                "replicated volumes stop, because a copy or a monitor is already missing",
+                "see `skiff storage status`",
+            )
+        })
+    }
+
+    /// `names` are those by which a volume may select the node.
+    fn volume_risks(&self, names: [&str; 2]) -> Vec<Risk> {
+        let view = &self.cluster.view;
+        let enable = if self.storage.is_some() { "" } else { "`skiff storage enable`, then " };
+
+        let local =
+            view.persistent_volumes.values().filter(|volume| only_node(volume).is_some_and(|at| names.contains(&at)));
+        let risks = local.filter_map(|volume| {
+            let claim = claim_of(volume).filter(|claim| view.volume_of(claim) == Some(volume))?;
+            let fix = match LocalVolume::of(volume) {
+                Some(_) => format!("run {enable}`skiff volume move {claim} --class replicated`"),
+                None => format!("{enable}copy its data into a claim of the class replicated"),
+            };
+            Some(risk(format!("volume {claim} has its only copy here"), fix))
+        });
+        risks.collect()
+    }
+
+    fn workload_risks(&self, node: &str, has_quorum: bool) -> anyhow::Result<Vec<Risk>> {
+        let view = &self.cluster.view;
+        let mut risks = Vec::new();
+
+        for row in plan(&mut self.cluster.fork(), node)? {
+            let Some(pod) = view.pods.get(&row.pod).filter(|pod| !is_dispensable(view, pod)) else { continue };
+            let reason = match row.outcome {
+                PodOutcome::Moves(..) if has_quorum => continue,
+                _ if view.pinning_volume(pod).is_some() => DownReason::PinnedByVolume,
+                PodOutcome::Moves(..) => DownReason::NoQuorum,
+                PodOutcome::Down(reason) => reason,
+            };
+
+            let fix = reason.fix().unwrap_or_else(|| FIND_ANOTHER_NODE.into());
+            risks.push(risk(format!("pod {} stays down: {}", row.pod, reason.cause()), fix));
+        }
+        Ok(risks)
+    }
+}
+
+/// Whether a pod only serves its node, or has an interchangeable replica elsewhere.
+fn is_dispensable(view: &View, pod: &Pod) -> bool {
+    pod.identity.controller().is_some_and(|owner| match &*owner.kind {
+        "DaemonSet" | "Node" => true,
+        "ReplicaSet" | "ReplicationController" if !pod.writes_host_path => {
+            view.pods_of(&owner.uid).any(|(_, other)| other.node != pod.node && other.is_ready() && !other.is_suspected)
+        }
+        _ => false,
+    })
+}

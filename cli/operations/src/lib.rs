@@ -1,0 +1,42 @@
+//! The operations on a cluster that commands call. Like all of the client, it builds for Linux and macOS.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+#[macro_use]
+extern crate skiff_console;
+
+pub mod apply;
+pub mod backups;
+pub mod binary;
+pub mod connection;
+pub mod debug;
+pub mod denial;
+pub mod deploy;
+pub mod describe;
+pub mod discovery;
+pub mod doctor;
+pub mod documents;
+pub mod drill;
+pub mod errors;
+pub mod exec;
+pub mod health;
+pub mod hosts;
+pub mod image_progress;
+pub mod images;
+pub mod lines;
+pub mod logs;
+pub mod names;
+pub mod object_check;
+pub mod objects;
+pub mod output;
+pub mod placement;
+pub mod polling;
+pub mod push;
+pub mod relays;
+pub mod replicated;
+pub mod service;
+pub mod storage;
+pub mod unified;
+pub mod user_kubeconfig;
+pub mod volumes;
+pub mod whatif;

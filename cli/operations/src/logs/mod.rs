@@ -1,0 +1,126 @@
+//! Prints the logs of several pods and their earlier runs, merged by time. See [`skiff_logs`].
+//!
+//! Servers and agents of earlier releases have only `pods/log`, so `current` reads their pods.
+
+mod current;
+mod printer;
+
+use crate::connection::{encode, query};
+use crate::denial::Denial;
+use crate::lines::LineReader;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use printer::Printer;
+use skiff_client::{Api, ApiError};
+use skiff_logs::{Event, Follow, PATH_PREFIX, Query, Record};
+
+pub use current::{RESCAN_INTERVAL, print_current};
+pub use printer::{Format, TailScope};
+
+/// Returns the number of pods that the query selects.
+///
+/// # Errors
+/// The request fails, the output is closed, or the user may read none of the pods' logs.
+pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> anyhow::Result<usize> {
+    let pairs = wanted.pairs();
+    let pairs: Vec<_> = pairs.iter().map(|(key, value)| (*key, value.as_str())).collect();
+    let path = format!("{PATH_PREFIX}{}{}", encode(&api.namespace), query(&pairs));
+
+    let mut lines = match api.stream(&path, "*/*").await {
+        Ok(body) => LineReader::new(body),
+        Err(error) if lacks_route(&error) => {
+            eprintln!(
+                "warning: the server is from an earlier release, so only the current runs are shown, one after the other"
+            );
+            return print_current(api, wanted, format, None).await;
+        }
+        Err(error) => return Err(error),
+    };
+
+    let mut printer = Printer::new(format, wanted.tail_lines);
+    let mut older_nodes = FuturesUnordered::new();
+    let mut pods = 0;
+    let mut denied = Vec::new();
+    let mut is_caught_up = false;
+
+    loop {
+        let line = tokio::select! {
+            line = lines.next() => line?,
+            Some(printed) = older_nodes.next(), if is_caught_up => {
+                pods += printed?;
+                continue;
+            }
+        };
+        let Some(line) = line else { break };
+
+        match Record::parse(&line) {
+            Record::Line(line) => printer.line(line)?,
+            Record::Event(Event::Pod(source)) => pods += usize::from(printer.add_pod(source)),
+            Record::Event(Event::Denied { pod }) if is_caught_up => eprintln!("warning: {}", denial(&[pod])),
+            Record::Event(Event::Denied { pod }) => denied.push(pod),
+            Record::Event(Event::Unavailable { node, reason }) => {
+                eprintln!("warning: lines from {node} may be missing: {reason}")
+            }
+            Record::Event(Event::Unsupported { node }) => {
+                eprintln!(
+                    "warning: {node} runs an earlier release, so only the current runs of its pods are shown, after the others"
+                );
+                older_nodes.push(print_current(api, wanted, format, Some(node)));
+            }
+            Record::Event(Event::CaughtUp) => {
+                is_caught_up = true;
+                printer.release_tail()?;
+                anyhow::ensure!(denied.is_empty() || pods > 0, denial(&denied));
+                if !denied.is_empty() {
+                    eprintln!("warning: {}", denial(&denied));
+                }
+                if pods == 0 && older_nodes.is_empty() && wanted.follow == Follow::Always && format.requires_pods {
+                    return Ok(0);
+                }
+            }
+            Record::Keepalive => {}
+        }
+    }
+    anyhow::ensure!(is_caught_up, "the server ended the log early; try again");
+
+    while let Some(printed) = older_nodes.next().await {
+        pods += printed?;
+    }
+    Ok(pods)
+}
+
+fn denial(pods: &[String]) -> String {
+    format!("you are forbidden to get pods/log of {}; an administrator can grant it in a Role", pods.join(", "))
+}
+
+/// A server without the route finds no such path, or forbids it as a path, where the route names a permission.
+fn lacks_route(error: &anyhow::Error) -> bool {
+    let Some(ApiError { code, status }) = error.downcast_ref::<ApiError>() else { return false };
+    let resource = status["details"]["kind"].as_str().unwrap_or_default();
+
+    match code {
+        404 => resource != "namespaces",
+        _ => resource.is_empty() && Denial::of(error) == Some(Denial::Unauthorized),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn only_an_error_about_the_path_means_an_earlier_server() {
+        for (code, resource, message, expected) in [
+            (404, "", "the server could not find the requested resource", true),
+            (404, "namespaces", "namespaces \"shop\" not found", false),
+            (403, "", "forbidden: User \"ci\" cannot get path \"/skiff/logs/shop\"", true),
+            (403, "", "forbidden: selecting logs by label requires permission to list pods", false),
+            (403, "users", "users \"a\" is forbidden: User \"ci\" cannot impersonate resource \"users\"", false),
+            (503, "", "this server is starting; try again", false),
+        ] {
+            let status = json!({"message": message, "details": {"kind": resource}});
+            assert_eq!(lacks_route(&ApiError { code, status }.into()), expected, "{message}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The requests that the volume commands share.
+
+use anyhow::{anyhow, ensure};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use skiff_client::{Api, ApiError};
+use skiff_json::{Value, json};
+use skiff_server::volumes::PATH;
+use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
+use skiff_types::volume_classes::{Class, PROVISIONED_BY, image_spec};
+use skiff_types::volume_moves::{MovedVolume, Survey, TrashEntry};
+use skiff_view::{Key, View};
+
+pub async fn call<T: DeserializeOwned>(api: &Api, action: &str, body: Value) -> anyhow::Result<T> {
+    let response = api.post(&format!("{PATH}/{action}"), &body).await.map_err(|error| match error.downcast_ref() {
+        Some(ApiError { code: 403, .. }) => anyhow!("this needs the role cluster-admin"),
+        Some(ApiError { code: 404, .. }) => anyhow!("the server runs an older release; run `skiff upgrade`"),
+        Some(ApiError { code: 409, status }) => anyhow!("{}", status["message"].as_str().unwrap_or_default()),
+        _ => error,
+    });
+    Ok(skiff_json::from_value(response?)?)
+}
+
+/// Queries a node's space and trash, and measures these directories.
+pub async fn survey(api: &Api, node: &str, directories: &[&str]) -> anyhow::Result<Survey> {
+    call(api, &format!("survey/{node}"), json!(directories)).await
+}
+
+/// An entry of the trash, and its node. That of the replicated storage has none.
+pub type Trashed = (Option<String>, TrashEntry);
+
+/// Lists the trash of the nodes and of the replicated storage, oldest first, and warns about any that cannot be read.
+pub async fn trash(api: &Api, view: &View) -> Vec<Trashed> {
+    let surveys = view.nodes.iter().map(async |(key, _)| (&key.name, survey(api, &key.name, &[]).await));
+    let mut entries = Vec::new();
+
+    for (node, survey) in join_all(surveys).await {
+        match survey {
+            Ok(survey) => entries.extend(survey.trash.into_iter().map(|entry| (Some(node.clone()), entry))),
+            Err(error) => eprintln!("warning: cannot read the trash of node {node}: {error:#}"),
+        }
+    }
+    match replicated_trash(api).await {
+        Ok(trash) => entries.extend(trash.into_iter().map(|entry| (None, entry))),
+        Err(error) => eprintln!("warning: cannot read the trash of the replicated storage: {error:#}"),
+    }
+
+    entries.sort_by_key(|(_, entry)| entry.deleted_unix_ms);
+    entries
+}
+
+async fn replicated_trash(api: &Api) -> anyhow::Result<Vec<TrashEntry>> {
+    match api.get(&format!("/apis/storage.k8s.io/v1/csidrivers/{}", Class::Replicated.driver())).await {
+        Ok(_) => call(api, "replicated-trash", Value::Null).await,
+        Err(error) if crate::errors::is_missing(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Parses `NAME` or `NAMESPACE/NAME`.
+pub fn claim_key(text: &str, default_namespace: &str) -> anyhow::Result<Key> {
+    let (namespace, name) = text.split_once('/').unwrap_or((default_namespace, text));
+    let is_name = |part: &str| {
+        !part.is_empty() && part.chars().all(|character| character.is_ascii_alphanumeric() || "-.".contains(character))
+    };
+
+    ensure!(is_name(namespace) && is_name(name), "{text:?} is not a claim; write NAME or NAMESPACE/NAME");
+    Ok(Key::new(namespace, name))
+}
+
+/// A PersistentVolume for data that comes from elsewhere. Its pods wait until the node has that.
+pub fn awaited_volume(view: &View, node: &str, volume: &MovedVolume) -> Value {
+    let hostname = view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node));
+    let class = view.storage_classes.get(&Key::new("", &volume.class));
+
+    let mut spec = location_spec(&volume.directory, node, hostname.unwrap_or(node));
+    spec["accessModes"] = json!(volume.access_modes);
+    spec["capacity"] = json!({"storage": volume.size});
+    spec["storageClassName"] = json!(volume.class);
+    spec["claimRef"] = json!({"namespace": volume.namespace, "name": volume.claim});
+    if let Some(class) = class {
+        spec["persistentVolumeReclaimPolicy"] = json!(class.reclaim_policy);
+        spec["mountOptions"] = json!(class.mount_options);
+    }
+
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, USED: "true"});
+    let metadata = json!({"name": volume.name, "finalizers": [FINALIZER], "annotations": annotations});
+    json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec})
+}
+
+/// Turns an [`awaited_volume`] into one for a replicated image.
+pub fn make_replicated(volume: &mut Value, image: &str) {
+    volume["spec"]["csi"] = image_spec(image)["csi"].take();
+    volume["spec"]["nodeAffinity"] = Value::Null;
+    volume["metadata"]["finalizers"] = json!([Class::Replicated.finalizer()]);
+    volume["metadata"]["annotations"] = json!({PROVISIONED_BY: Class::Replicated.driver()});
+}

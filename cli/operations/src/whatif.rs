@@ -1,0 +1,212 @@
+//! Scheduling simulation for CLI commands: runs the real scheduler on a mutable copy of the cluster state.
+
+use crate::objects::items;
+use anyhow::Context as _;
+use skiff_client::{Api, ApiError};
+use skiff_json::{Value, json};
+use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
+use skiff_types::fencing::SPARE_FOR;
+use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
+use skiff_types::suspicion::SUSPECTED;
+use skiff_view::{Change, Key, Pod, Resource, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The resources that the scheduler reads, in dependency order.
+const RESOURCES: [(&str, &str); 7] = [
+    ("", "namespaces"),
+    ("storage.k8s.io", "storageclasses"),
+    ("", "persistentvolumes"),
+    ("", "persistentvolumeclaims"),
+    ("policy", "poddisruptionbudgets"),
+    ("", "nodes"),
+    ("", "pods"),
+];
+
+/// The resources that decide how a pod moves.
+const WORKLOADS: [(&str, &str); 4] =
+    [("apps", "deployments"), ("apps", "replicasets"), ("apps", "statefulsets"), ("", "replicationcontrollers")];
+
+#[derive(Default)]
+pub struct WhatIf {
+    pub view: View,
+    scheduler: Scheduler,
+    /// The pods as returned by the API.
+    pods: BTreeMap<Key, Value>,
+}
+
+impl WhatIf {
+    pub async fn load(api: &Api) -> anyhow::Result<WhatIf> {
+        WhatIf::load_with(api, &[]).await
+    }
+
+    /// Also loads the pods' controllers, if the user may list them. Without them, no pod is known to get a spare.
+    pub async fn load_with_workloads(api: &Api) -> anyhow::Result<WhatIf> {
+        match WhatIf::load_with(api, &WORKLOADS).await {
+            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => {
+                WhatIf::load(api).await
+            }
+            result => result,
+        }
+    }
+
+    /// Also loads resources that the scheduler does not read, given by group and plural.
+    pub async fn load_with(api: &Api, extra_resources: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
+        let mut requests = Vec::new();
+        for (group, plural) in RESOURCES.iter().chain(extra_resources) {
+            let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
+            requests.push(async move {
+                api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))
+            });
+        }
+        let lists = futures_util::future::join_all(requests).await;
+
+        let mut objects = Vec::new();
+        for ((group, plural), list) in RESOURCES.iter().chain(extra_resources).copied().zip(lists) {
+            let list = list?;
+            objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
+        }
+
+        // Only a cluster with CSI volumes needs the permission to list these.
+        let needs_driver = |object: &Value| object["spec"]["csi"]["driver"].as_str().is_some_and(|name| name != DRIVER);
+        if objects.iter().any(|(_, object)| needs_driver(object)) {
+            let list = api.get("/apis/storage.k8s.io/v1/csinodes").await.context("reading the csinodes")?;
+            let resource = Resource::new("storage.k8s.io", "v1", "csinodes");
+            objects.extend(items(&list).map(|object| (resource.clone(), object.clone())));
+        }
+        WhatIf::of(objects)
+    }
+
+    pub fn of(objects: Vec<(Resource, Value)>) -> anyhow::Result<WhatIf> {
+        let mut what_if = WhatIf::default();
+        for (resource, object) in objects {
+            let name = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+            let key = Key::new(name("namespace"), name("name"));
+            what_if.view.apply(&resource, &key, Some(object.to_string().as_bytes()))?;
+            if resource.plural == "pods" {
+                what_if.pods.insert(key, object);
+            }
+        }
+
+        what_if.scheduler.reset(&what_if.view);
+        Ok(what_if)
+    }
+
+    /// A copy for another simulation.
+    pub fn fork(&self) -> WhatIf {
+        let mut copy = WhatIf { view: self.view.clone(), pods: self.pods.clone(), ..WhatIf::default() };
+        copy.scheduler.reset(&copy.view);
+        copy
+    }
+
+    fn modify_pod(&mut self, pod: &Key, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
+        let mut object = self.object(pod)?.clone();
+        change(&mut object);
+        let changed = self.view.apply(&Resource::new("", "v1", "pods"), pod, Some(object.to_string().as_bytes()))?;
+        self.notify_scheduler(&changed);
+        Ok(())
+    }
+
+    fn notify_scheduler(&mut self, change: &Change) {
+        self.scheduler.update(&self.view, std::slice::from_ref(change));
+    }
+
+    /// Makes the pod pending.
+    pub fn unplace(&mut self, pod: &Key) -> anyhow::Result<()> {
+        self.modify_pod(pod, |object| {
+            object["spec"]["nodeName"].take();
+            object["status"].take();
+        })
+    }
+
+    /// Binds the pod to a node.
+    pub fn place(&mut self, pod: &Key, node: &str) -> anyhow::Result<()> {
+        self.modify_pod(pod, |object| object["spec"]["nodeName"] = node.into())
+    }
+
+    /// The pod as returned by the API.
+    pub fn object(&self, pod: &Key) -> anyhow::Result<&Value> {
+        self.pods.get(pod).with_context(|| format!("there is no pod {pod}"))
+    }
+
+    /// Adds a pending pod.
+    pub fn add_pod(&mut self, key: &Key, mut pod: Value) -> anyhow::Result<()> {
+        pod["metadata"]["uid"] = key.to_string().into();
+        pod["metadata"]["name"] = key.name.as_str().into();
+        pod["metadata"]["namespace"] = key.namespace.as_str().into();
+        self.pods.insert(key.clone(), pod);
+        self.unplace(key)
+    }
+
+    pub fn remove_pods(&mut self, is_removed: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        let keys: Vec<_> = self.pods.iter().filter(|(_, pod)| is_removed(pod)).map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            self.pods.remove(&key);
+            let change = self.view.apply(&Resource::new("", "v1", "pods"), &key, None)?;
+            self.notify_scheduler(&change);
+        }
+        Ok(())
+    }
+
+    /// Adds a pending spare for the pod, and returns its key.
+    pub fn add_spare(&mut self, pod: &Key) -> anyhow::Result<Key> {
+        // No real pod has a space in its name.
+        let key = Key::new(&pod.namespace, format!("{} spare", pod.name));
+        let mut spare = self.object(pod)?.clone();
+        spare["metadata"]["annotations"][SPARE_FOR] = spare["metadata"]["uid"].take();
+        spare["metadata"]["uid"] = key.to_string().into();
+        spare["metadata"]["name"] = key.name.as_str().into();
+
+        self.pods.insert(key.clone(), spare);
+        self.unplace(&key)?;
+        Ok(key)
+    }
+
+    /// Marks a node as suspected. It stays a topology domain, and keeps its pods.
+    pub fn suspect(&mut self, node: &str) -> anyhow::Result<()> {
+        let key = Key::new("", node);
+        let stored = self.view.nodes.get(&key).with_context(|| format!("there is no node {node}"))?;
+        let mut object = skiff_json::to_value(&**stored)?;
+        object["status"]["conditions"] = json!([{"type": SUSPECTED, "status": "True"}]);
+
+        let change = self.view.apply(&Resource::new("", "v1", "nodes"), &key, Some(object.to_string().as_bytes()))?;
+        self.notify_scheduler(&change);
+        Ok(())
+    }
+
+    /// Makes a `local-path` volume reachable from this node only.
+    pub fn move_volume(&mut self, name: &str, node: &str) -> anyhow::Result<()> {
+        let key = Key::new("", name);
+        let stored = self.view.persistent_volumes.get(&key).with_context(|| format!("there is no volume {name}"))?;
+        let hostname = self.view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node)).unwrap_or(node);
+
+        let mut object = skiff_json::to_value(&**stored)?;
+        object["spec"]["nodeAffinity"] = location_spec(name, node, hostname)["nodeAffinity"].take();
+        let change = self.view.apply(
+            &Resource::new("", "v1", "persistentvolumes"),
+            &key,
+            Some(object.to_string().as_bytes()),
+        )?;
+        self.notify_scheduler(&change);
+        Ok(())
+    }
+
+    /// Returns each node's evaluation for a pending pod, or `None` if this scheduler does not place it.
+    pub fn outlooks(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {
+        self.scheduler.evaluate_nodes(pod)
+    }
+
+    /// Schedules the pending pods.
+    pub fn decide(&mut self) -> Vec<Decision> {
+        self.scheduler.place(Duration::ZERO, usize::MAX, &mut rand::random::<u64>)
+    }
+
+    /// Returns a node's pods that are neither finished nor terminating, in name order.
+    pub fn pods_on(&self, node: &str) -> Vec<(Key, Arc<Pod>)> {
+        let pods = self.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
+        let mut pods: Vec<_> = pods.map(|(key, pod)| (key.clone(), pod.clone())).collect();
+        pods.sort_by(|a, b| a.0.cmp(&b.0));
+        pods
+    }
+}
