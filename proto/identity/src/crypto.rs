@@ -2,20 +2,14 @@
 
 use crate::Error;
 use rustls::RootCertStore;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use skiff_tls::provider;
 use std::sync::Arc;
 
 /// Makes [`provider`] the process's default. Call it first in main. Further calls do nothing.
 pub fn install_crypto() {
     let _ = Arc::unwrap_or_clone(provider()).install_default();
-}
-
-/// Ring, with more algorithms for verifying a peer's signatures.
-pub fn provider() -> Arc<CryptoProvider> {
-    let ring = rustls::crypto::ring::default_provider();
-    Arc::new(CryptoProvider { signature_verification_algorithms: *crate::ecdsa::ALGORITHMS, ..ring })
 }
 
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {

@@ -6,13 +6,10 @@
 mod ca;
 mod crypto;
 mod csr;
-mod ecdsa;
 pub mod encryption;
 pub mod handover;
-mod insecure;
 pub mod kubeconfig;
 mod names;
-pub mod openssl_style;
 mod redacted;
 mod reloadable;
 mod tls;
@@ -24,12 +21,14 @@ pub use ca::{
     Ca, CertPair, LEAF_LIFE, SERVER_NAME, Subject, certificate_key_hash, common_name, hash, issuer_hash, organization,
     request, request_key_hash, seconds_left, split_certificates, trust_fingerprint, user_and_groups,
 };
-pub use crypto::{install_crypto, provider};
+pub use crypto::install_crypto;
 pub use csr::CsrSubject;
 pub use redacted::Redacted;
 pub use reloadable::ReloadableCert;
+pub use skiff_tls::provider;
+pub use skiff_tls::trust::is_other_cluster;
 pub use tls::{
-    client, client_with, insecure_client, is_other_cluster, joining_client, server, server_name, server_with,
+    client, client_trusting, client_with, insecure_client, joining_client, server, server_name, server_with,
 };
 pub use token::{Role, Token, random_text};
 pub use trust::Trust;

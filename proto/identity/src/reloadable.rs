@@ -3,12 +3,13 @@
 
 use crate::Error;
 use crate::ca::CertPair;
-use crate::crypto::{certificates, key, provider};
+use crate::crypto::{certificates, key};
 use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use skiff_tls::provider;
 use std::sync::Arc;
 
 /// This process's certificate and key. Clones share the same state.

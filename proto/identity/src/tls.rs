@@ -5,17 +5,13 @@
 //! includes the CA with that hash.
 
 use crate::ca::CertPair;
-use crate::crypto::provider;
-use crate::insecure::AcceptAnyCert;
 use crate::reloadable::ReloadableCert;
 use crate::trust::Trust;
 use crate::{Error, SERVER_NAME};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
-use sha2::{Digest as _, Sha256};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ServerConfig};
+use skiff_tls::provider;
+use skiff_tls::trust::ServerTrust;
 use std::sync::Arc;
 
 /// A server configuration with optional client certificates from `ca`. Clients without one are authenticated by other
@@ -42,104 +38,27 @@ pub fn client(ca: &str, identity: Option<&CertPair>) -> Result<ClientConfig, Err
 
 /// Like [`client`], with a certificate and CAs that can be replaced at run time.
 pub fn client_with(trust: &Trust, identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_with_verifier(Arc::new(trust.clone()), identity)
+    Ok(client_trusting(ServerTrust::RotatingCas(Arc::new(trust.clone())), identity))
 }
 
 /// A client configuration that does not verify the server's certificate.
 pub fn insecure_client(identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_with_verifier(Arc::new(AcceptAnyCert::default()), identity)
+    Ok(client_trusting(ServerTrust::AnyCertificate, identity))
 }
 
-fn client_with_verifier(
-    verifier: Arc<dyn ServerCertVerifier>,
-    identity: Option<&ReloadableCert>,
-) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    Ok(match identity {
-        Some(identity) => builder.with_client_cert_resolver(Arc::new(identity.clone())),
-        None => builder.with_no_client_auth(),
-    })
+/// A client configuration with any rule for servers.
+pub fn client_trusting(trust: ServerTrust, identity: Option<&ReloadableCert>) -> ClientConfig {
+    trust.client(identity.map(|identity| Arc::new(identity.clone()) as _))
 }
 
 /// A client configuration that trusts the CA with this hash.
 pub fn joining_client(ca_hash: &str) -> Result<ClientConfig, Error> {
-    let verifier = HashVerifier { ca_hash: ca_hash.to_owned(), provider: provider() };
-    Ok(ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth())
+    Ok(ServerTrust::ClusterCa { hash: ca_hash.to_owned(), name: server_name() }.client(None))
 }
 
 /// The server name that in-cluster clients verify.
 pub fn server_name() -> ServerName<'static> {
     ServerName::try_from(SERVER_NAME).unwrap_or_else(|_| unreachable!("a constant DNS name"))
-}
-
-#[derive(Debug)]
-struct HashVerifier {
-    ca_hash: String,
-    provider: Arc<CryptoProvider>,
-}
-
-fn other_cluster() -> rustls::Error {
-    rustls::Error::General("this server belongs to another cluster than the token: its CA hash differs".into())
-}
-
-/// Whether the cause of an error is that a [`joining_client`] has met the server of another cluster.
-pub fn is_other_cluster(error: &(dyn std::error::Error + 'static)) -> bool {
-    // The source of an I/O error is not the error that it wraps, but that one's source.
-    let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-    match wrapped {
-        Some(wrapped) => is_other_cluster(wrapped),
-        None => error.downcast_ref() == Some(&other_cluster()) || error.source().is_some_and(is_other_cluster),
-    }
-}
-
-impl ServerCertVerifier for HashVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let cluster_ca = intermediates
-            .iter()
-            .find(|certificate| hex::encode(Sha256::digest(certificate)) == self.ca_hash)
-            .ok_or_else(other_cluster)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(cluster_ca.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
-        verifier.verify_server_cert(end_entity, intermediates, &server_name(), ocsp, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]
@@ -179,10 +98,6 @@ mod tests {
         handshake(joining(), serve(&cluster_ca)).unwrap();
         let error = handshake(joining(), serve(&foreign_ca)).unwrap_err();
         assert!(error.contains("another cluster"), "{error}");
-
-        let wrap = |error: rustls::Error| std::io::Error::other(std::io::Error::other(error));
-        assert!(is_other_cluster(&wrap(other_cluster())));
-        assert!(!is_other_cluster(&wrap(rustls::Error::DecryptError)));
     }
 
     #[test]

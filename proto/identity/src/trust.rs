@@ -4,16 +4,17 @@
 //! issuer name on every request ([`Trust::is_trusted_issuer`]).
 
 use crate::Error;
-use crate::crypto::{certificates, provider, roots};
+use crate::crypto::{certificates, roots};
 use crate::names::Names;
-use crate::openssl_style::{self, Side};
 use parking_lot::RwLock;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use skiff_tls::openssl_style::{self, Side};
+use skiff_tls::provider;
+use skiff_tls::trust::CurrentCas;
 use std::sync::Arc;
 
 /// The trusted CAs. Clones share the same state.
@@ -31,12 +32,11 @@ struct TrustedCas {
     names: Vec<Vec<u8>>,
     certificates: Vec<CertificateDer<'static>>,
     clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
+    roots: Arc<RootCertStore>,
 }
 
 impl TrustedCas {
     fn new(pem: &str) -> Result<TrustedCas, Error> {
-        let verifier_error = |error: &dyn std::fmt::Display| Error::Verifier(error.to_string());
         let roots = roots(pem)?;
 
         let mut names = Vec::new();
@@ -47,13 +47,12 @@ impl TrustedCas {
         }
 
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).allow_unauthenticated();
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider());
         Ok(TrustedCas {
             pem: pem.to_owned(),
             names,
             certificates: certificates(pem)?,
-            clients: clients.build().map_err(|error| verifier_error(&error))?,
-            servers: servers.build().map_err(|error| verifier_error(&error))?,
+            clients: clients.build().map_err(|error| Error::Verifier(error.to_string()))?,
+            roots,
         })
     }
 
@@ -165,34 +164,8 @@ impl ClientCertVerifier for Trust {
     }
 }
 
-impl ServerCertVerifier for Trust {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.current().servers.verify_server_cert(leaf, intermediates, name, ocsp, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().servers.verify_tls12_signature(message, certificate, signature)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().servers.verify_tls13_signature(message, certificate, signature)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().servers.supported_verify_schemes()
+impl CurrentCas for Trust {
+    fn roots(&self) -> Arc<RootCertStore> {
+        self.current().roots.clone()
     }
 }

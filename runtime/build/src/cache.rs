@@ -14,7 +14,6 @@ use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::LayerRecord;
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 

@@ -1,8 +1,8 @@
 //! What a running process reports about itself to administrators: its tasks, its log level and its log.
 
-use crate::tasks::{self, TaskStatus};
-use crate::{log, process};
-use serde::{Deserialize, Serialize};
+use crate::log;
+use crate::tasks;
+use skiff_base::reports::{DebugRequest, ProcessReport};
 use std::ffi::OsString;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::process::Stdio;
@@ -11,54 +11,11 @@ use std::time::Duration;
 
 pub use skiff_base::redact::redact;
 
-/// The servers' route. `GET` returns a [`MachineReport`] for each machine. `POST PATH/{servers,nodes}/NAME` takes a
-/// [`DebugRequest`], and returns a [`ProcessReport`] for each process of that server or node.
-pub const PATH: &str = "/skiff/admin/debug";
-
 const LOG_BYTES_MAX: u64 = 4 << 20;
 const JOURNAL_LINES: &str = "10000";
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 static ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct DebugRequest {
-    /// A new log filter in the syntax of `SKIFF_LOG`. An empty one restores the filter that the process started with.
-    pub log_filter: Option<String>,
-    /// Whether to return the log and the command line.
-    pub with_log: bool,
-}
-
-/// The state of one process. Its texts have passed through [`redact`].
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct ProcessReport {
-    /// `server`, `agent` or `data-plane`.
-    pub process: String,
-    pub version: String,
-    pub log_filter: String,
-    pub tasks: Vec<TaskStatus>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub arguments: Vec<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub log: String,
-    /// Why the process did not respond, or did not accept the log filter.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct MachineReport {
-    /// `servers` or `nodes`, as in the path. A server that runs pods has one report of each kind.
-    pub kind: String,
-    pub name: String,
-    pub processes: Vec<ProcessReport>,
-    /// Why the machine did not respond.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
 
 /// Records the command line with the flags from the configuration file, for reports.
 pub fn set_arguments(arguments: &[OsString]) {

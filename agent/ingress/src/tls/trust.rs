@@ -5,7 +5,7 @@
 
 use crate::routing::routes::Routes;
 use crate::routing::site::{RouteRule, Site};
-use crate::tls::connector::{Connector, crypto_provider};
+use crate::tls::connector::Connector;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -13,13 +13,13 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use skiff_routing::{Authorities, BackendTls};
+use skiff_tls::roots;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 /// The system roots, loaded on first use.
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
-    LazyLock::new(|| store(rustls_native_certs::load_native_certs().certs));
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| roots::system().into());
 
 pub type Verifier = WithId<Arc<dyn ClientCertVerifier>>;
 
@@ -66,12 +66,6 @@ impl ClientCertificate {
     }
 }
 
-fn store(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    Arc::new(roots)
-}
-
 impl TrustInputs {
     fn new(routes: &Routes, authorities: &[String], client_cert: Option<&Arc<CertifiedKey>>) -> TrustInputs {
         let bundles = authorities.iter().filter_map(|name| routes.ca_bundle(name)).cloned().collect();
@@ -82,7 +76,8 @@ impl TrustInputs {
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
-        store(self.bundles.iter().flat_map(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()))
+        roots::store(self.bundles.iter().flat_map(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()))
+            .into()
     }
 
     /// Reuses `previous` if its inputs are unchanged.
@@ -106,7 +101,7 @@ impl Trust {
             if let Some(names) = site.clients.as_ref().filter(|names| !trust.client_verifiers.contains_key(*names)) {
                 let verifier =
                     TrustInputs::new(routes, names, None).reuse_or_build(self.client_verifiers.get(names), |inputs| {
-                        let provider = crypto_provider();
+                        let provider = skiff_tls::provider();
                         WebPkiClientVerifier::builder_with_provider(inputs.roots(), provider).build().ok()
                     });
                 trust.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));

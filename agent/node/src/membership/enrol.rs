@@ -9,7 +9,7 @@ use skiff_client::grpc;
 use skiff_client::join::join;
 use skiff_identity::{CertPair, Token, Trust};
 use skiff_proto::fleet as pb;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The credentials and server addresses of an enrolled node.
 #[derive(Clone, Debug)]

@@ -12,27 +12,25 @@ use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use rustls::pki_types::ServerName;
 use skiff_api::aggregation::{ApiService, ServiceBackend};
+use skiff_tls::trust::ServerTrust;
 use std::time::Duration;
 
 /// Timeout for this server's own requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response from an extension server.
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;
-/// Common locations of the system CA bundle.
-const SYSTEM_ROOTS: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The name that the server's certificate must have.
 pub fn host(backend: &ServiceBackend) -> String {
     format!("{}.{}.svc", backend.name, backend.namespace)
 }
 
-fn system_roots() -> Result<String, String> {
-    let configured = std::env::var("SSL_CERT_FILE").ok();
-    let mut paths = configured.as_deref().into_iter().chain(SYSTEM_ROOTS);
-    paths
-        .find_map(|path| std::fs::read_to_string(path).ok())
-        .ok_or_else(|| "no system CA bundle found; set caBundle in the APIService".to_owned())
+fn system_trust() -> Result<ServerTrust, String> {
+    let roots = skiff_tls::roots::system();
+    if roots.is_empty() {
+        return Err("no system CA bundle found; set caBundle in the APIService".into());
+    }
+    Ok(ServerTrust::Cas(roots.into()))
 }
 
 /// Connects with TLS, using the front proxy client certificate.
@@ -42,8 +40,7 @@ pub async fn connect(aggregator: &Aggregator, service: &ApiService) -> Result<Co
         aggregator.front_proxy.credentials(&aggregator.context.store).await.map_err(|status| status.message)?;
     let config = match (service.skips_tls_verify, service.ca.as_str()) {
         (true, _) => skiff_identity::insecure_client(Some(&credentials.own)),
-        (false, "") => skiff_identity::Trust::new(&system_roots()?)
-            .and_then(|trust| skiff_identity::client_with(&trust, Some(&credentials.own))),
+        (false, "") => Ok(skiff_identity::client_trusting(system_trust()?, Some(&credentials.own))),
         (false, ca) => {
             skiff_identity::Trust::new(ca).and_then(|trust| skiff_identity::client_with(&trust, Some(&credentials.own)))
         }

@@ -5,7 +5,6 @@ use super::post::cause;
 use super::trust;
 use reqwest::{Client, Url};
 use skiff_api::webhook::Credentials;
-use std::net::IpAddr;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,7 +20,7 @@ pub async fn download(url: &str, ca: &[u8]) -> Result<Vec<u8>, String> {
     let tls = trust::client(ca, &Credentials::default()).map_err(describe_error)?;
     let mut builder = Client::builder().tls_backend_preconfigured(tls).https_only(true).timeout(TIMEOUT);
     let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+    if skiff_tls::proxy::is_loopback(host) {
         builder = builder.no_proxy();
     }
 

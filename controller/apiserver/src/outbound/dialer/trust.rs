@@ -3,24 +3,18 @@
 //! A bundle may contain the server's own self-signed certificate, as the usual openssl command creates it. Upstream's
 //! client accepts that, so this one does too.
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use skiff_api::webhook::Credentials;
-use skiff_identity::openssl_style::{self, Side};
+use skiff_tls::roots;
+use skiff_tls::trust::ServerTrust;
 use std::io;
 use std::sync::{Arc, LazyLock};
 
 /// The system root certificates, loaded once.
-static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
-    let roots = rustls_native_certs::load_native_certs();
-    roots.errors.iter().for_each(|error| tracing::warn!("failed to load system root certificates: {error}"));
-    roots.certs
-});
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| roots::system().into());
 
 /// The client certificate and key, if there are any.
 ///
@@ -43,87 +37,17 @@ pub fn own(credentials: &Credentials) -> Result<Option<CertifiedKey>, String> {
 /// # Errors
 /// The bundle has no certificate, or the client certificate does not match its key.
 pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, String> {
-    let certificates: Vec<CertificateDer<'static>> = match pem {
-        [] => SYSTEM_ROOTS.clone(),
-        pem => CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect(),
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates.iter().cloned());
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
+    let roots = if pem.is_empty() { SYSTEM_ROOTS.clone() } else { roots::store(certificates.clone()).into() };
     if roots.is_empty() {
         let reason = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
         return Err(format!("unable to load root certificates: {reason}"));
     }
 
-    let provider = skiff_identity::provider();
-    let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let chain_verifier = chain_verifier.map_err(|error| format!("unable to load root certificates: {error}"))?;
-    // System roots are only trusted as CAs, never as leaf certificates.
-    let trusted = if pem.is_empty() { Vec::new() } else { certificates };
-
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
-    let verifier = Arc::new(Verifier { chain_verifier, trusted });
-    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let mut config = match own(credentials)? {
-        None => builder.with_no_client_auth(),
-        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
-    };
+    let identity = own(credentials)?.map(|pair| Arc::new(SingleCertAndKey::from(pair)) as _);
+    let mut config = ServerTrust::Bundle { roots, certificates }.client(identity);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
-}
-
-#[derive(Debug)]
-struct Verifier {
-    chain_verifier: Arc<WebPkiServerVerifier>,
-    /// Certificates that are trusted directly as leaves.
-    trusted: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let is_trusted_directly = self.trusted.iter().any(|certificate| certificate == leaf)
-            || openssl_style::is_trusted(leaf, Side::Server, &self.trusted, now);
-        if !is_trusted_directly {
-            return self.chain_verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
-        }
-
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-
-        let (_, parsed) = x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        let now_seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let validity = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
-        if validity.contains(&now_seconds) {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            Err(CertificateError::Expired.into())
-        }
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls12_signature(message, certificate, signature)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls13_signature(message, certificate, signature)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain_verifier.supported_verify_schemes()
-    }
 }
 
 /// Formats a handshake error in Go's wording, which users search for.

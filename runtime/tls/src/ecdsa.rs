@@ -3,11 +3,17 @@
 use p256::ecdsa::signature::{self, hazmat::PrehashVerifier as _};
 use ring::digest;
 use rustls::SignatureScheme;
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+/// Ring, with more algorithms for verifying a peer's signatures.
+pub fn provider() -> Arc<CryptoProvider> {
+    let ring = rustls::crypto::ring::default_provider();
+    Arc::new(CryptoProvider { signature_verification_algorithms: *ALGORITHMS, ..ring })
+}
 
 /// Ring's algorithms, followed by those of this file.
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {

@@ -4,7 +4,7 @@
 //! `openssl x509 -req` without extensions writes an X.509 version 1 certificate, and `openssl req -x509` marks even a
 //! leaf as a CA. Such a leaf is accepted if a trusted CA signed it directly.
 
-use crate::crypto::provider;
+use crate::ecdsa::provider;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error};
@@ -80,7 +80,7 @@ fn verifies(
 }
 
 /// Verifies a handshake signature by the key of a certificate of any X.509 version.
-pub(crate) fn verify_handshake(
+pub fn verify_handshake(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
