@@ -2,7 +2,6 @@
 
 use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_base::mountinfo;
-pub use skiff_base::mountinfo::unescape as unescape_mount_path;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,6 @@
 //! Runtime errors, which name the operation, its target and the cause.
 
+use skiff_oci::registry::distribution::RegistryError;
 use std::path::{Path, PathBuf};
 
 /// A runtime error. Variants exist for the cases that callers distinguish.
@@ -118,6 +119,24 @@ impl Error {
     pub fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Error::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
+}
+
+impl From<skiff_oci::Error> for Error {
+    fn from(error: skiff_oci::Error) -> Error {
+        match error {
+            skiff_oci::Error::Io { what, source } => Error::Io { what, source },
+            skiff_oci::Error::Invalid { what, value, reason } => Error::Invalid { what, value, reason },
+            skiff_oci::Error::Digest { what, expected, actual } => Error::Digest { what, expected, actual },
+            skiff_oci::Error::Format { what, reason } => Error::Format { what, reason },
+            skiff_oci::Error::Push { image, reason } => Error::Push { image, reason },
+        }
+    }
+}
+
+impl From<Error> for RegistryError {
+    fn from(error: Error) -> RegistryError {
+        RegistryError::Store(error.into())
     }
 }
 

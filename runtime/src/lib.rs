@@ -46,7 +46,6 @@ pub mod cgroup;
 mod client;
 mod copy_tree;
 pub mod data_format;
-pub mod destination;
 pub mod durable;
 mod error;
 mod helper;
@@ -60,7 +59,6 @@ mod profile;
 pub mod spec;
 mod sys;
 pub mod sysctl;
-pub use skiff_base::text;
 mod trash;
 mod wire;
 
@@ -72,7 +70,6 @@ pub use error::{Error, Result};
 pub use helper::{maybe_run_helper, restricted_calls};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
-pub use skiff_base::signal::signal_number;
 pub use skiff_tree::remove_dir_all;
 pub use spec::{
     ContainerSpec, ContainerState, DetailedStats, Device, ExecSpec, Hook, HookStage, LeaseState, LogSpec, Mount, Phase,

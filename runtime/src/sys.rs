@@ -3,12 +3,13 @@
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use skiff_base::mountinfo;
+pub use skiff_base::path::clean;
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 /// Turns a system call's -1 into its errno.
@@ -173,21 +174,6 @@ fn create_in_root_at(
         }
     }
     open_in_root(root, &path, OFlag::O_PATH)
-}
-
-/// Normalizes a path lexically to a relative one without `.`, `..` and empty components.
-pub fn clean(path: &Path) -> PathBuf {
-    let mut clean = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => clean.push(name),
-            Component::ParentDir => {
-                clean.pop();
-            }
-            _ => {}
-        }
-    }
-    clean
 }
 
 /// A path to an open descriptor, for calls that take only paths.

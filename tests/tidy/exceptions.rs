@@ -105,8 +105,8 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("proto/client/src/kubeconfig/", &[]),
     ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
-    ("runtime/src/image/auth/credential_helper.rs", &["credHelpers", "credsStore"]),
-    ("runtime/src/image/registry/distribution.rs", &["errors"]),
+    ("runtime/oci/src/auth/credential_helper.rs", &["credHelpers", "credsStore"]),
+    ("runtime/oci/src/registry/distribution.rs", &["errors"]),
     ("tests/bench/src/containers.rs", &[]),
     ("agent/node/src/pods/streams.rs", &["Width", "Height"]),
     // The kubelet's configuration.

@@ -1,7 +1,7 @@
 //! Traits for the pod manager's dependencies: networking, tokens and images.
 
 use futures_util::future::BoxFuture;
-use skiff_runtime::destination::TenantFilter;
+use skiff_oci::destination::TenantFilter;
 use skiff_runtime::image::PullProgress;
 use std::net::IpAddr;
 use std::path::PathBuf;

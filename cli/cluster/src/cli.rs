@@ -108,7 +108,7 @@ impl Command {
             Command::Alerts(options) => as_kubectl(Box::pin(alerts::run(options))),
             Command::LogLevel(options) => as_kubectl(Box::pin(log_level::run(options))),
             Command::Rebalance(options) => as_kubectl(Box::pin(rebalance::run(options))),
-            Command::Image(options) => as_kubectl(Box::pin(image::run(options))),
+            Command::Image(options) => as_kubectl(Box::pin(image::run(options, machine))),
             Command::Gateway(options) => as_kubectl(Box::pin(gateway::run(options))),
             Command::Member(options) => as_kubectl(Box::pin(member::run(options))),
             Command::Policy(options) => as_kubectl(Box::pin(policy::run(options))),

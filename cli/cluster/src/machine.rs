@@ -3,9 +3,11 @@
 use crate::restore::data_dir::DataDirRestore;
 use futures_util::future::LocalBoxFuture;
 use skiff_backup::DiskThreshold;
+use skiff_oci::Digest;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
+use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use std::path::{Path, PathBuf};
 
@@ -45,6 +47,14 @@ pub trait Machine {
 
     /// The folder that its node has or would have, and the free space below which that node evicts pods.
     fn node_disk(&self) -> Option<(PathBuf, DiskThreshold)>;
+
+    /// Pushes an image of `skiff build`, and returns its manifest. Returns `None` if there is no such image.
+    fn push_built_image<'a>(
+        &self,
+        build_dir: &'a Path,
+        name: &'a str,
+        to: &'a Destination,
+    ) -> Pending<'a, Option<Digest>>;
 
     fn restore_data_dir<'a>(&self, restore: DataDirRestore<'a>) -> Pending<'a, ()>;
 }

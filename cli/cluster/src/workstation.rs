@@ -6,9 +6,11 @@ use crate::restore::data_dir::DataDirRestore;
 use anyhow::{Context as _, anyhow};
 use clap::Subcommand as _;
 use skiff_backup::DiskThreshold;
+use skiff_oci::Digest;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
+use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use skiff_operations::service::outline;
 use std::future::ready;
@@ -97,6 +99,10 @@ impl Machine for Workstation {
 
     fn node_disk(&self) -> Option<(PathBuf, DiskThreshold)> {
         None
+    }
+
+    fn push_built_image<'a>(&self, _: &'a Path, _: &'a str, _: &'a Destination) -> Pending<'a, Option<Digest>> {
+        Box::pin(ready(Ok(None)))
     }
 
     fn restore_data_dir<'a>(&self, _: DataDirRestore<'a>) -> Pending<'a, ()> {

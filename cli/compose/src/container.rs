@@ -101,7 +101,7 @@ fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let is_built = draft.fields.rest.contains_key("build");
     ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
     let image = named.unwrap_or_else(|| built_image(&context.settings.namespace, &draft.service.name));
-    let parsed = skiff_runtime::image::ImageName::parse(&image);
+    let parsed = skiff_oci::ImageName::parse(&image);
     parsed.with_context(|| {
         format!("{}: {image:?} is not an image name; is a variable unset?", draft.fields.at("image"))
     })?;

@@ -9,7 +9,7 @@ pub const NAME: &str = "skiff.local/demo:latest";
 
 /// Writes the image archive to `path`, using `scratch` as a working directory.
 pub fn write_archive(path: &Path, scratch: &Path) -> anyhow::Result<()> {
-    let binary = skiff_daemon::process::binary().context("finding this binary")?;
+    let binary = skiff_base::process::binary().context("finding this binary")?;
     let store = ImageStore::open(scratch, &[])?;
     let config = ImageConfig { entrypoint: vec!["/skiff".into()], ..Default::default() };
 

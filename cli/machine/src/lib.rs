@@ -34,7 +34,7 @@ use skiff_daemon::process;
 
 /// The entry point of the binary, which is also the pod helper and the data plane process.
 pub fn main(version: &'static str) -> std::process::ExitCode {
-    process::set_version(version);
+    skiff_base::version::set_version(version);
     allocator::init();
 
     // These must run while the process has one thread. None returns if the process has that role.

@@ -5,11 +5,11 @@ use crate::families::IpFamilies;
 use crate::secrets;
 use anyhow::{Context as _, bail};
 use skiff_client::join::write_token;
-use skiff_client::registries::PullArgs;
-use skiff_client::{Api, LOCAL_CONTEXT, kubeconfig};
+use skiff_client::kinds::{EndpointSlice, Lease, Node, NodeExt as _, ResourceExt as _, decode};
+use skiff_client::{Api, LOCAL_CONTEXT, Selector, kubeconfig};
 use skiff_identity::{Ca, Role, Subject, Token};
+use skiff_images::registries::PullArgs;
 use skiff_local::{Folder, Host, LocalConfig, NodeSpec, plan};
-use skiff_operations::objects::{is_ready, items};
 use skiff_operations::polling::Poller;
 use skiff_server::ServerFiles;
 use std::collections::BTreeMap;
@@ -266,8 +266,8 @@ impl LocalCluster {
 
     /// Returns the leader's name from its Lease.
     pub async fn leader(&self) -> anyhow::Result<String> {
-        let lease = self.api.get(skiff_types::keys::LEADER_LEASE).await?;
-        Ok(lease["spec"]["holderIdentity"].as_str().unwrap_or("unknown").to_owned())
+        let lease: Lease = decode(&self.api.get(skiff_types::keys::LEADER_LEASE).await?);
+        Ok(lease.spec.and_then(|spec| spec.holder_identity).unwrap_or("unknown".into()))
     }
 
     /// Whether a server, queried in its network namespace, has the object at `path`. The read is linearizable, so it
@@ -287,16 +287,16 @@ impl LocalCluster {
     /// Returns the first reason why the cluster is not ready. Stored status is not enough, because it may predate a
     /// reboot.
     async fn not_ready(&self, folder: &Folder) -> anyhow::Result<Option<String>> {
-        let nodes = self.api.get("/api/v1/nodes").await?;
+        let nodes = self.api.all::<Node>().list(&Selector::ALL).await?;
         for name in folder.nodes() {
             if plan::is_server(&name) {
                 if !self.has(&name, DEFAULT_NAMESPACE)? {
                     return Ok(Some(format!("the server {name} is not serving")));
                 }
-            } else if !items(&nodes).any(|node| node["metadata"]["name"] == name && is_ready(node)) {
+            } else if !nodes.iter().any(|node| node.name() == name && node.is_ready()) {
                 return Ok(Some(format!("the node {name} is not Ready")));
             } else {
-                let health = format!("/api/v1/nodes/{name}/proxy/healthz");
+                let health = self.api.all::<Node>().subresource("proxy/healthz").path(&name, &[]);
                 if self.api.send("GET", &health, "", bytes::Bytes::new()).await?.status().is_server_error() {
                     return Ok(Some(format!("the agent {name} is not connected")));
                 }
@@ -304,16 +304,9 @@ impl LocalCluster {
         }
 
         let expected_servers = folder.manifest.servers;
-        let slices = self.api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await;
-        let servers = slices.map_or(0, |slice| {
-            slice["endpoints"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .flat_map(|endpoint| endpoint["addresses"].as_array())
-                .map(Vec::len)
-                .sum()
-        });
+        let slice = self.api.namespaced::<EndpointSlice>("default").get("kubernetes").await;
+        let servers =
+            slice.map_or(0, |slice| slice.endpoints.iter().flatten().map(|endpoint| endpoint.addresses.len()).sum());
         if expected_servers > 1 && servers < expected_servers {
             return Ok(Some(format!(
                 "{servers} of {} serving",
@@ -342,7 +335,7 @@ pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
 const NO_CONFIG: &str = "--config=/dev/null";
 
 fn self_argv(args: &[&str]) -> anyhow::Result<Vec<String>> {
-    let binary = skiff_daemon::process::binary().context("finding this binary")?;
+    let binary = skiff_base::process::binary().context("finding this binary")?;
     let mut argv = vec![binary.display().to_string()];
     argv.extend(args.iter().map(|arg| (*arg).to_owned()));
     Ok(argv)

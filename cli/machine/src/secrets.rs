@@ -17,7 +17,7 @@ pub const BOOTSTRAP_TOKENS: (&str, &str) = ("--bootstrap-token", "SKIFF_BOOTSTRA
 /// Fails if `exec` fails.
 pub fn move_secrets_to_env() -> std::io::Result<()> {
     let Some((arguments, secrets)) = split_secrets(std::env::args_os().skip(1)) else { return Ok(()) };
-    Err(skiff_daemon::process::self_command().args(arguments).envs(secrets).exec())
+    Err(skiff_base::process::self_command().args(arguments).envs(secrets).exec())
 }
 
 /// Removes the secrets from the environment after parsing. Call it while single-threaded.

@@ -7,9 +7,11 @@ use crate::{machine_name, preflight, restore, status};
 use skiff_backup::DiskThreshold;
 use skiff_cluster::machine::{self, LocalStatus, Machine, Pending};
 use skiff_cluster::restore::data_dir::DataDirRestore;
+use skiff_oci::Digest;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
+use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use std::path::{Path, PathBuf};
 
@@ -50,6 +52,15 @@ impl Machine for ThisMachine {
 
     fn node_disk(&self) -> Option<(PathBuf, DiskThreshold)> {
         Some((data_location::or_installed(None).join("agent"), disk_threshold(Default::default())))
+    }
+
+    fn push_built_image<'a>(
+        &self,
+        build_dir: &'a Path,
+        name: &'a str,
+        to: &'a Destination,
+    ) -> Pending<'a, Option<Digest>> {
+        Box::pin(crate::cluster_images::push_built(build_dir, name, to))
     }
 
     fn restore_data_dir<'a>(&self, request: DataDirRestore<'a>) -> Pending<'a, ()> {

@@ -2,9 +2,17 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use skiff_runtime::image::Digest;
+use skiff_oci::Digest;
 use std::path::{Path, PathBuf};
 
+/// The names of a release's files, by `uname -m`.
+pub const RELEASE_FILES: [(&str, &str); 2] = [("x86_64", "skiff-linux-amd64"), ("aarch64", "skiff-linux-arm64")];
+/// The first bytes of 64-bit and of universal Mach-O files.
+const MACH_O_MAGICS: [&[u8]; 3] = [b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe", b"\xca\xfe\xba\xbf"];
+/// The ELF section that `cli/workstation` adds to the client-only binary.
+const CLIENT_SECTION: &[u8] = b".skiff_client";
+
+/// A Linux binary that can run a server and an agent.
 pub struct Binary {
     pub path: PathBuf,
     /// As in `uname -m`.
@@ -30,7 +38,7 @@ pub fn read_all(paths: &[PathBuf], checksums: &[String]) -> anyhow::Result<Vec<B
 
 fn read(path: &Path, checksums: &[String]) -> anyhow::Result<Binary> {
     let content = Bytes::from(std::fs::read(path)?);
-    let architecture = architecture(&content)?;
+    let architecture = server_architecture(&content)?;
     let sha256 = Digest::of(&content).hex().to_owned();
 
     let checksum_file = path.with_file_name("SHA256SUMS");
@@ -63,14 +71,47 @@ fn is_listed(list: &str, name: &str, sha256: &str) -> Option<bool> {
     entries.any(|(_, file)| file.trim_start_matches([' ', '*']).trim_start_matches("./") == name).then_some(false)
 }
 
+/// Whether a file is the full Linux binary, and not only the client.
+pub fn is_server_binary(path: &Path) -> std::io::Result<bool> {
+    Ok(server_architecture(&std::fs::read(path)?).is_ok())
+}
+
+pub fn release_file(architecture: &str) -> Option<&'static str> {
+    RELEASE_FILES.iter().find(|(known, _)| *known == architecture).map(|(_, name)| *name)
+}
+
+fn server_architecture(file: &[u8]) -> anyhow::Result<&'static str> {
+    let either = RELEASE_FILES.map(|(_, name)| name).join(" or ");
+    let is_mach_o = MACH_O_MAGICS.iter().any(|magic| file.starts_with(magic));
+    ensure!(!is_mach_o, "it is not a Linux executable, but one for macOS; pass --binary {either} from the release");
+
+    let architecture = architecture(file)?;
+    let is_client = section_names(file).unwrap_or_default().split(|byte| *byte == 0).any(|name| name == CLIENT_SECTION);
+    ensure!(
+        !is_client,
+        "it is only the client, which runs no server or agent; pass --binary {} from the release",
+        release_file(architecture).unwrap_or(&either)
+    );
+    Ok(architecture)
+}
+
+/// Reads a little-endian number.
+fn field(file: &[u8], offset: usize, bytes: usize) -> Option<usize> {
+    let field = file.get(offset..offset.checked_add(bytes)?)?;
+    Some(field.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+}
+
+/// The string table with the names of an ELF file's sections.
+fn section_names(file: &[u8]) -> Option<&[u8]> {
+    let header = file.get(field(file, 0x28, 8)?..)?.get(field(file, 0x3a, 2)? * field(file, 0x3e, 2)?..)?;
+    file.get(field(header, 0x18, 8)?..)?.get(..field(header, 0x20, 8)?)
+}
+
 /// Returns the architecture of a complete, 64-bit, little-endian ELF file. The offsets are those of elf(5).
 fn architecture(file: &[u8]) -> anyhow::Result<&'static str> {
     ensure!(file.starts_with(b"\x7fELF"), "it is not a Linux executable; unpack an archive or a package first");
 
-    let read_field = |offset: usize, bytes: usize| {
-        let field = file.get(offset..offset.checked_add(bytes)?)?;
-        Some(field.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
-    };
+    let read_field = |offset, bytes| field(file, offset, bytes);
     let end = || {
         let sections_end = read_field(0x28, 8)?.checked_add(read_field(0x3a, 2)? * read_field(0x3c, 2)?)?;
         (0..read_field(0x38, 2)?).try_fold(sections_end, |end, index| {
@@ -99,7 +140,34 @@ fn architecture(file: &[u8]) -> anyhow::Result<&'static str> {
 mod tests {
     use super::*;
 
+    /// An ELF file for aarch64 whose only section is the table of names.
+    fn elf(names: &[u8]) -> Vec<u8> {
+        let mut file = b"\x7fELF\x02\x01".to_vec();
+        file.resize(128, 0);
+        for (offset, value) in [(0x12, 183), (0x28, 64), (0x3a, 64), (0x3c, 1), (0x58, 128), (0x60, names.len() as u8)]
+        {
+            file[offset] = value;
+        }
+        [&file, names].concat()
+    }
+
     #[test]
+    fn a_client_is_never_sent_to_a_machine() {
+        let mentioning = [&elf(b"\0.text\0")[..], b".skiff_client\0"].concat();
+        assert_eq!(server_architecture(&mentioning).unwrap(), "aarch64");
+
+        for (file, advice) in [
+            (elf(b"\0.text\0.skiff_client\0"), "--binary skiff-linux-arm64 from"),
+            (b"\xcf\xfa\xed\xfe\x0c\0\0\x01".to_vec(), "macOS; pass --binary skiff-linux-amd64 or"),
+            (b"\xca\xfe\xba\xbe\0\0\0\x02".to_vec(), "macOS"),
+        ] {
+            let error = server_architecture(&file).unwrap_err().to_string();
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
     fn accepts_only_complete_executables() {
         let own = std::fs::read("/proc/self/exe").unwrap();
         assert_eq!(architecture(&own).unwrap(), std::env::consts::ARCH);

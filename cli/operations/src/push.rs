@@ -1,103 +1,76 @@
 //! Pushes an image from this machine to a registry, for `skiff image push` and `skiff build --push=TO`.
 
-use crate::connection::ClusterArgs;
 use anyhow::Context as _;
+use skiff_client::Api;
+use skiff_client::images::scratch_dir;
 use skiff_client::registries::RegistryArgs;
-use skiff_client::transfer;
 use skiff_console::progress::{ProgressArgs, Step};
-use skiff_proto::fleet as pb;
-use skiff_runtime::ImageStore;
-use skiff_runtime::image::{Credentials, Digest, ImageName, ProgressMeter, PullProgress};
+use skiff_oci::blobs::{Blobs, OnBytes};
+use skiff_oci::registry::hosts::RegistryHosts;
+use skiff_oci::{Credentials, Digest, ImageName};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-#[derive(clap::Args, Debug)]
-pub struct PushArgs {
-    /// Source image
-    name: String,
-    /// Destination: REGISTRY/NAME:TAG
-    to: String,
-    /// Docker config file with registry credentials [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, if
-    /// present]
-    #[arg(long)]
-    docker_config: Option<PathBuf>,
-    #[command(flatten)]
-    registries: RegistryArgs,
-    /// Data directory of `skiff build`
-    #[arg(long, default_value = "/var/lib/skiff/build")]
-    data_dir: PathBuf,
-    #[command(flatten)]
+/// An image's name in an external registry, and how to reach that.
+pub struct Destination {
+    name: ImageName,
+    hosts: RegistryHosts,
+    docker_config: Vec<u8>,
     progress: ProgressArgs,
-    #[command(flatten)]
-    cluster: ClusterArgs,
 }
 
-/// Pushes the image and returns a one-line summary.
-pub async fn run(args: PushArgs) -> anyhow::Result<String> {
-    let docker_config = read_docker_config(args.docker_config.clone())?;
-    let images_dir = args.data_dir.join("images");
-    if images_dir.exists() {
-        skiff_runtime::data_format::check(&args.data_dir)?;
+impl Destination {
+    /// `build_dir` is the data directory of `skiff build`, which may configure registries.
+    pub fn new(
+        name: &str,
+        flags: &RegistryArgs,
+        build_dir: &Path,
+        docker_config: Option<PathBuf>,
+        progress: ProgressArgs,
+    ) -> anyhow::Result<Destination> {
+        // Only root may be able to enter the directory.
+        let dir = Some(build_dir.join("registries")).filter(|dir| dir.is_dir());
+        let mut hosts = RegistryHosts { insecure: flags.insecure.clone(), dir, ca_certs: Vec::new() };
+        flags.add_cas(|host, file| Ok(hosts.trust(host, file)?))?;
+
+        Ok(Destination {
+            docker_config: read_docker_config(docker_config)?,
+            name: ImageName::parse(name)?,
+            hosts,
+            progress,
+        })
     }
 
-    let built_store = images_dir.join("images.json").exists().then(|| open(&images_dir, &args)).transpose()?;
-    if let Some((store, image)) = built_store.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
-        send(&store, &image.manifest, &args.to, &docker_config, args.progress).await?;
-        return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
+    /// Pushes a manifest and its blobs.
+    pub async fn push(&self, blobs: &dyn Blobs, manifest: &Digest) -> anyhow::Result<()> {
+        let Destination { name, hosts, docker_config, progress } = self;
+        let credentials = Credentials::from_user_config(docker_config, name);
+
+        let step = progress.step(format!("pushing {name}"));
+        Ok(skiff_oci::registry::push(blobs, manifest, name, hosts, credentials.as_ref(), counter(&step)).await?)
     }
 
-    let scratch = std::env::temp_dir().join(format!("skiff-push-{}", std::process::id()));
-    let digest = from_cluster(&scratch, &args, &docker_config).await;
-    let _ = std::fs::remove_dir_all(&scratch);
-    Ok(format!("pushed {} ({})\n", args.to, digest?))
-}
+    /// Fetches an image from the cluster, with all of its platforms, and pushes it. Returns its manifest.
+    pub async fn push_from_cluster(&self, api: &Api, name: &str) -> anyhow::Result<Digest> {
+        let image = api.find_image(name, "").await?.with_context(|| {
+            format!("there is no image {name}: it was not built on this machine, and the cluster does not have it")
+        })?;
 
-fn open(dir: &Path, args: &PushArgs) -> anyhow::Result<ImageStore> {
-    let store = ImageStore::open(dir, &args.registries.insecure)?;
-    args.registries.apply(&store)?;
-    store.trust(args.data_dir.join("registries"));
-    Ok(store)
-}
+        let scratch = scratch_dir()?;
+        let step = self.progress.step(format!("fetching {name} from the cluster"));
+        let blobs = api.download_image(&image, scratch.path(), &|_| false, counter(&step)).await;
+        let blobs = blobs.with_context(|| format!("receiving the image {name}"))?;
+        drop(step);
 
-/// Fetches an image from the cluster, with all of its platforms, and pushes it.
-async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> anyhow::Result<Digest> {
-    let api = args.cluster.api().with_context(|| format!("{} was not built on this machine", args.name))?;
-    let channel = api.grpc()?;
-    let request = pb::ImageRequest { reference: args.name.clone(), ..Default::default() };
-    let response = skiff_client::grpc::client(channel.clone()).images(request).await;
-    let response = response.map_err(|status| skiff_client::grpc::status_to_error(api.host(), &status))?;
-    let record = response.into_inner().images.into_iter().next().with_context(|| {
-        format!("there is no image {}: it was not built on this machine, and the cluster does not have it", args.name)
-    })?;
-
-    let store = open(scratch, args)?;
-    let step = args.progress.step(format!("fetching {} from the cluster", args.name));
-    let on_progress = |progress: PullProgress| step.bytes().set_position(progress.bytes);
-    transfer::fetch_packed(&store, channel, &record, Some(&ProgressMeter::new(&on_progress))).await?;
-    drop(step);
-
-    let manifest = Digest::parse(&record.manifest)?;
-    send(&store, &manifest, &args.to, docker_config, args.progress).await?;
-    Ok(manifest)
-}
-
-/// Pushes a manifest and its blobs, using credentials from a Docker config.
-pub async fn send(
-    store: &ImageStore,
-    manifest: &Digest,
-    to: &str,
-    docker_config: &[u8],
-    progress: ProgressArgs,
-) -> anyhow::Result<()> {
-    let to = ImageName::parse(to)?;
-    let credentials = Credentials::from_user_config(docker_config, &to);
-    let step = progress.step(format!("pushing {to}"));
-    Ok(store.push(manifest, &to, credentials.as_ref(), counter(&step)).await?)
+        self.push(&blobs, &image.manifest).await?;
+        Ok(image.manifest)
+    }
 }
 
 /// Returns a callback that adds to the bytes of a step.
-pub fn counter(step: &Step) -> impl Fn(u64) + Clone + Send + Sync + use<> {
+pub fn counter(step: &Step) -> OnBytes {
     let bytes = step.bytes().clone();
-    move |count| bytes.inc(count)
+    Arc::new(move |count| bytes.inc(count))
 }
 
 /// Reads the Docker config. An explicit path must exist; the default may be absent, and is skipped with a warning

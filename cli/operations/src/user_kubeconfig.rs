@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, ensure};
 use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
+use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_client::MergedKubeconfig;
 use skiff_json::{Value, json};
-use skiff_local::MergedKubeconfig;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -126,8 +127,7 @@ pub fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) ->
             let text = serde_yaml::to_string(&config)?;
             ensure!(parse(&text)? == config, "it has a value that would change when it is written");
             lock_file.write_all(text.as_bytes())?;
-            lock_file.sync_all()?;
-            fs::rename(&lock, &path)?;
+            AtomicFile::new(&path, Durability::OldOrNew).via(lock.clone()).commit(&lock_file)?;
             Ok((result, true))
         };
 

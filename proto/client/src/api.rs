@@ -1,13 +1,16 @@
 //! The client's state: a server and credentials, loaded from a kubeconfig.
 
 use crate::config_source::ConfigSource;
+use crate::dial;
 use crate::idle::IdleConnections;
 use crate::known_servers::KnownServers;
 use crate::kubeconfig::files::{self, ConfigFile, Selected};
 use crate::kubeconfig::server::{self, Server};
+use crate::kubeconfig::server_list::ServerList;
 use crate::kubeconfig::user;
 use skiff_identity::ReloadableCert;
 use skiff_json::Value;
+use skiff_tls::proxy::Proxies;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -43,7 +46,7 @@ impl Api {
 
     /// Loads the default kubeconfig of [`ConfigSource`].
     pub fn from_environment() -> anyhow::Result<Api> {
-        Api::load(&ConfigSource::default())
+        Api::load(&ConfigSource { failover: true, ..ConfigSource::default() })
     }
 
     /// Loads a context, running its exec plugin if it has one.
@@ -51,12 +54,18 @@ impl Api {
         let selected = files::select(&source.files()?, source.context.as_deref())?;
         anyhow::ensure!(!source.no_plugins || selected.user.value["exec"].is_null(), "the user has an exec plugin");
 
+        let listed = ServerList::of(&selected.cluster.value);
         let mut api = Api::new(selected)?;
+
+        // On a server, the variables are meant for the internet, and the other servers are on its own network.
+        if source.failover && !api.server.is_loopback() && !dial::is_own(api.host()) {
+            api = api.with_proxy_variables();
+        }
         if source.failover
             && api.server.prefix.is_empty()
             && let Ok(ca_hash) = skiff_identity::hash(&api.ca)
         {
-            api.known_servers = Some(Arc::new(KnownServers::load(api.server.clone(), &ca_hash)));
+            api.known_servers = Some(Arc::new(KnownServers::load(api.server.clone(), &ca_hash, &listed)));
         }
         Ok(api)
     }
@@ -82,6 +91,12 @@ impl Api {
             ca: ca.unwrap_or_default(),
             namespace: context.text("namespace").unwrap_or_else(|| "default".into()),
         })
+    }
+
+    /// Returns a client that follows `HTTPS_PROXY` and `NO_PROXY`. Servers and nodes call each other without them.
+    pub fn with_proxy_variables(mut self) -> Api {
+        self.server.proxies = Arc::new(Proxies::from_env());
+        self
     }
 
     /// Returns a client that reuses connections, for commands that send hundreds of small requests.
@@ -114,7 +129,7 @@ impl Api {
         &self.server.host
     }
 
-    pub(crate) fn request(&self, method: &str, path: &str, accept: &str) -> http::request::Builder {
+    pub(crate) fn request_builder(&self, method: &str, path: &str, accept: &str) -> http::request::Builder {
         let request = http::Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.server.prefix))

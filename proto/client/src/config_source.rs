@@ -21,7 +21,8 @@ pub struct ConfigSource {
     pub context: Option<String>,
     /// Fail instead of running an exec plugin, which may prompt for a login.
     pub no_plugins: bool,
-    /// Remember the cluster's servers, and use another one if the kubeconfig's does not respond.
+    /// Connect as a user's command does: through `HTTPS_PROXY`, and to another server if the kubeconfig's does not
+    /// respond.
     pub failover: bool,
 }
 

@@ -1,18 +1,18 @@
 //! Opens HTTP and gRPC connections to the kubeconfig's server, or to another server of its cluster.
 
-use crate::addresses;
 use crate::api::Api;
-use crate::grpc::TlsStream;
 use crate::known_servers::KnownServers;
+use crate::kubeconfig::server::TlsStream;
 use crate::response::response_bytes;
 use anyhow::Context as _;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Body;
 use rustls::pki_types::ServerName;
+use skiff_routes::addresses;
+use skiff_tls::proxy::Stream;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -44,13 +44,13 @@ impl Api {
         let is_tls_error = stream.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData);
         let hint =
             if is_tls_error && self.ca.is_empty() { " (the kubeconfig has no certificate-authority)" } else { "" };
-        handshake(stream.with_context(|| context() + hint)?).await
+        handshake(Box::new(stream.with_context(|| context() + hint)?)).await
     }
 
     /// Opens a TLS connection. The first one to a Skiff server also updates the known servers.
     async fn dial(&self, tls: Arc<rustls::ClientConfig>, name: ServerName<'static>) -> std::io::Result<TlsStream> {
         let Some(servers) = &self.known_servers else {
-            return tokio_rustls::TlsConnector::from(tls).connect(name, self.server.dial().await?).await;
+            return self.server.dial_tls(tls, name).await;
         };
         let stream = servers.connect(tls, name.clone()).await?;
 
@@ -66,16 +66,16 @@ impl Api {
     }
 
     async fn refresh(&self, servers: &KnownServers, name: ServerName<'static>) -> anyhow::Result<()> {
-        let request = self.request("GET", addresses::PATH, "application/json").body(Full::new(Bytes::new()))?;
-        let mut sender = handshake(servers.connect(self.tls.clone(), name).await?).await?;
+        let request = self
+            .request_builder("GET", &addresses::GET.endpoint.path, "application/json")
+            .body(Full::new(Bytes::new()))?;
+        let mut sender = handshake(Box::new(servers.connect(self.tls.clone(), name).await?)).await?;
         let cluster = response_bytes(sender.send_request(request).await?).await?;
         Ok(servers.remember(&skiff_json::from_slice(&cluster)?)?)
     }
 }
 
-async fn handshake<B>(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-) -> anyhow::Result<hyper::client::conn::http1::SendRequest<B>>
+async fn handshake<B>(stream: Stream) -> anyhow::Result<hyper::client::conn::http1::SendRequest<B>>
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {

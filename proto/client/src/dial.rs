@@ -5,6 +5,7 @@
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -15,6 +16,11 @@ pub async fn tcp(host: &str) -> io::Result<TcpStream> {
     let attempts: Vec<_> = tokio::net::lookup_host(host).await?.map(TcpStream::connect).collect();
     let connected = first_success(attempts, NEXT_ADDRESS_AFTER).await;
     connected.map_err(|error| error.unwrap_or_else(|| io::Error::other(format!("{host} has no address"))))
+}
+
+/// Whether `host:port` has an IP address of this machine.
+pub fn is_own(host: &str) -> bool {
+    host.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
 /// Starts the next attempt after each failure or `head_start`. If all fail, returns the error of the first in the list.

@@ -75,7 +75,7 @@ pub async fn dial(local_ip: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>
 }
 
 /// A channel whose connections `dial` opens.
-pub fn with_dialer<F: Future<Output = std::io::Result<TlsStream>> + Send + 'static>(
+pub fn with_dialer<S: skiff_tls::proxy::Io + 'static, F: Future<Output = std::io::Result<S>> + Send + 'static>(
     mut tls: ClientConfig,
     keep_alive: Duration,
     dial: impl Fn(Arc<ClientConfig>) -> F + Send + 'static,

@@ -1,26 +1,25 @@
-//! Remembers a cluster's servers between commands, and connects to another when the kubeconfig's does not respond.
+//! Connects to another server when the kubeconfig's does not respond. The kubeconfig lists the servers as they were
+//! when it was written, and a cache as the last command saw them.
 //!
 //! Only connections are retried, up to the end of the TLS handshake. A request is sent once, to one server.
 
-use crate::addresses::ClusterAddresses;
 use crate::dial;
-use crate::kubeconfig::server::Server;
+use crate::kubeconfig::server::{Server, TlsStream};
+use crate::kubeconfig::server_list::ServerList;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_routes::addresses::ClusterAddresses;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
-const NEXT_SERVER_AFTER: Duration = Duration::from_secs(1);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const NEXT_SERVER_AFTER: Duration = Duration::from_millis(500);
 
 pub struct KnownServers {
     /// The server that the kubeconfig names.
@@ -33,7 +32,7 @@ pub struct KnownServers {
 
 impl KnownServers {
     /// The file's name includes the origin, because a restored copy of a cluster has the same CA.
-    pub fn load(origin: Server, ca_hash: &str) -> KnownServers {
+    pub fn load(origin: Server, ca_hash: &str, listed: &ServerList) -> KnownServers {
         let name = format!("{}-{ca_hash}", origin.host)
             .replace(|character: char| !character.is_ascii_alphanumeric() && character != '.', "-");
         let file = cache_dir().map(|dir| dir.join("skiff/servers").join(name));
@@ -42,6 +41,12 @@ impl KnownServers {
         let hosts = Mutex::new(vec![origin.host.clone()]);
         let known = KnownServers { origin, file, hosts, is_refreshed: AtomicBool::new(false) };
         known.add(&text);
+
+        // On a cluster's only server, its other address is no alternative.
+        let listed = listed.behind(&known.origin.host);
+        if listed.len() > 1 && known.is_routed(listed) {
+            known.add(&listed.join("\n"));
+        }
         known
     }
 
@@ -68,13 +73,13 @@ impl KnownServers {
         !self.is_refreshed.swap(true, Ordering::Relaxed)
     }
 
+    /// Except on a server, a loopback address is a tunnel or a local cluster, whose addresses mean nothing here.
+    fn is_routed(&self, servers: &[String]) -> bool {
+        !self.origin.is_loopback() || servers.iter().any(|host| dial::is_own(host))
+    }
+
     pub fn remember(&self, cluster: &ClusterAddresses) -> io::Result<()> {
-        // Except on a server, a loopback address is a tunnel or a local cluster, whose addresses mean nothing here.
-        let is_loopback = self.origin.host.starts_with("localhost:")
-            || self.origin.host.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-        let is_own =
-            |host: &String| host.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_routed = !is_loopback || cluster.servers.iter().any(is_own);
+        let is_routed = self.is_routed(&cluster.servers);
         let has_choice = cluster.servers.len() > 1 || cluster.virtual_ip.is_some();
 
         let text = if is_routed && has_choice { cluster.servers.join("\n") } else { String::new() };
@@ -83,14 +88,13 @@ impl KnownServers {
     }
 
     /// Connects to the origin under `name`, or to any server of the same CA.
-    pub async fn connect(&self, tls: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn connect(&self, tls: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<TlsStream> {
         let hosts = self.hosts().clone();
-        let connector = TlsConnector::from(tls);
         if hosts.len() == 1 {
-            return connector.connect(name, self.origin.dial().await?).await;
+            return self.origin.dial_tls(tls, name).await;
         }
 
-        let attempts: Vec<_> = hosts.iter().map(|host| self.attempt(host, &connector, &name)).collect();
+        let attempts: Vec<_> = hosts.iter().map(|host| self.attempt(host, &tls, &name)).collect();
         let (host, stream) = dial::first_success(attempts, NEXT_SERVER_AFTER).await.map_err(|error| {
             let error = error.unwrap_or_else(|| io::ErrorKind::NotConnected.into());
             io::Error::new(error.kind(), format!("{error}; also tried {}", hosts[1..].join(", ")))
@@ -106,15 +110,14 @@ impl KnownServers {
     async fn attempt(
         &self,
         host: &str,
-        connector: &TlsConnector,
+        tls: &Arc<ClientConfig>,
         origin_name: &ServerName<'static>,
-    ) -> io::Result<(String, TlsStream<TcpStream>)> {
+    ) -> io::Result<(String, TlsStream)> {
         let name = if host == self.origin.host { origin_name.clone() } else { skiff_identity::server_name() };
         let mut server = self.origin.clone();
         server.host = host.to_owned();
 
-        let connect = async { connector.connect(name, server.dial().await?).await };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await??;
+        let stream = server.dial_tls(tls.clone(), name).await?;
         Ok((server.host, stream))
     }
 }
@@ -131,12 +134,14 @@ fn store(file: &Path, text: &str) -> io::Result<()> {
 
     // Under `sudo -E`, root must not leave its files in the user's cache.
     let owner = file.ancestors().find_map(|path| path.symlink_metadata().ok()).map(|found| found.uid());
-    if owner != Some(std::fs::metadata("/proc/self")?.uid()) {
+    // SAFETY: a plain system call about this process.
+    if owner != Some(unsafe { libc::geteuid() }) {
         return Err(io::Error::other("the cache directory belongs to another user"));
     }
 
     std::fs::create_dir_all(file.parent().unwrap_or(file))?;
     let temporary = file.with_added_extension(std::process::id().to_string());
-    std::fs::File::create_new(&temporary).and_then(|mut new| io::Write::write_all(&mut new, text.as_bytes()))?;
-    std::fs::rename(temporary, file)
+    let mut new = std::fs::File::create_new(&temporary)?;
+    io::Write::write_all(&mut new, text.as_bytes())?;
+    AtomicFile::new(file, Durability::Unsynced).via(temporary).commit(&new)
 }

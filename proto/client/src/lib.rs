@@ -6,6 +6,7 @@
 //!   an object, send a [`Patch`], or read and replace it through [`Collection::raw`].
 //! - Requests return an [`Error`], whose variants callers match before they add context. [`ResultExt`] turns the two
 //!   most common ones into `None`.
+//! - [`Api::request`] and its siblings call Skiff's own routes, which [`skiff_routes`] declares.
 //! - A [`Watch`] waits until a condition holds.
 //! - [`Api::call_bytes`] and its siblings take a path, which [`path`] builds.
 //!
@@ -28,7 +29,6 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-pub mod addresses;
 mod api;
 pub mod cluster_id;
 mod collection;
@@ -36,26 +36,30 @@ mod config_source;
 mod connect;
 mod dial;
 mod error;
+mod eviction;
 pub mod grpc;
 mod idle;
-mod images;
+pub mod images;
 pub mod join;
 pub mod kinds;
 mod known_servers;
 mod kubeconfig;
-mod members;
+pub mod members;
 pub mod path;
 pub mod registries;
 mod requests;
 mod response;
-pub mod transfer;
+mod routes;
 mod watch;
 
 pub use api::Api;
 pub use collection::{Collection, Patch, Selector};
 pub use config_source::{ConfigSource, LOCAL_CLUSTER_DIR, LOCAL_CONTEXT};
 pub use error::{Cause, Error, Result, ResultExt, Status};
+pub use eviction::Eviction;
+pub use kubeconfig::merged::MergedKubeconfig;
+pub use kubeconfig::server_list::ServerList;
 pub use kubeconfig::write::kubeconfig;
-pub use requests::{ApiConnection, ApiError, Socket, response_value};
-pub use response::{check_response, response_bytes};
+pub use requests::{ApiConnection, Socket};
+pub use response::{check_response, response_bytes, response_value};
 pub use watch::Watch;

@@ -2,9 +2,7 @@
 //! processes.
 
 use anyhow::Context as _;
-use skiff_runtime::ImageStore;
-use skiff_runtime::image::CredentialProviders;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Registry connection flags.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
@@ -18,10 +16,10 @@ pub struct RegistryArgs {
 }
 
 impl RegistryArgs {
-    /// Applies all flags to a store except [`RegistryArgs::insecure`], which is passed when it is opened.
-    pub fn apply(&self, store: &ImageStore) -> anyhow::Result<()> {
+    /// Passes each registry of `--registry-ca` and its file to `trust`.
+    pub fn add_cas(&self, mut trust: impl FnMut(&str, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
         for (host, file) in &self.registry_ca {
-            store.trust_for(host, file).with_context(|| format!("--registry-ca {host}"))?;
+            trust(host, file).with_context(|| format!("--registry-ca {host}"))?;
         }
         Ok(())
     }
@@ -31,54 +29,6 @@ impl RegistryArgs {
         let insecure = self.insecure.iter().map(|host| format!("--insecure-registry={host}"));
         let with_ca = self.registry_ca.iter().map(|(host, file)| format!("--registry-ca={host}={}", file.display()));
         insecure.chain(with_ca).collect()
-    }
-}
-
-/// Registry flags for servers and agents, which cannot log in interactively.
-#[derive(clap::Args, Clone, Debug, Default, PartialEq)]
-pub struct PullArgs {
-    #[command(flatten)]
-    pub hosts: RegistryArgs,
-    /// Path to a kubelet CredentialProviderConfig file, or a directory of them
-    #[arg(long, value_name = "PATH", value_parser = path, requires = "image_credential_provider_bin_dir", help_heading = "Images")]
-    image_credential_provider_config: Option<PathBuf>,
-    /// Directory of credential provider plugin binaries
-    #[arg(long, value_name = "DIR", value_parser = path, requires = "image_credential_provider_config", help_heading = "Images")]
-    image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Port for sharing image layers between nodes, the same on all nodes; 0 disables sharing on this node [default:
-    /// 6445]
-    #[arg(long, value_name = "PORT", help_heading = "Images")]
-    layer_port: Option<u16>,
-}
-
-impl PullArgs {
-    pub fn layer_port(&self) -> u16 {
-        self.layer_port.unwrap_or(6445)
-    }
-
-    /// As [`RegistryArgs::apply`].
-    pub fn apply(&self, store: &ImageStore) -> anyhow::Result<()> {
-        if let Some((config, bin_dir)) = self.providers() {
-            store.set_credential_providers(
-                CredentialProviders::load(config, bin_dir).context("--image-credential-provider-config")?,
-            );
-        }
-        self.hosts.apply(store)
-    }
-
-    /// Converts the flags back to arguments for a child process.
-    pub fn arguments(&self) -> Vec<String> {
-        let mut arguments = self.hosts.arguments();
-        arguments.extend(self.layer_port.map(|port| format!("--layer-port={port}")));
-        if let Some((config, bin_dir)) = self.providers() {
-            arguments.push(format!("--image-credential-provider-config={}", config.display()));
-            arguments.push(format!("--image-credential-provider-bin-dir={}", bin_dir.display()));
-        }
-        arguments
-    }
-
-    fn providers(&self) -> Option<(&PathBuf, &PathBuf)> {
-        self.image_credential_provider_config.as_ref().zip(self.image_credential_provider_bin_dir.as_ref())
     }
 }
 
@@ -97,7 +47,7 @@ fn parse_registry_ca(text: &str) -> Result<(String, PathBuf), &'static str> {
 }
 
 /// Resolves to an absolute path, because a child process may have another working directory.
-fn path(text: &str) -> Result<PathBuf, &'static str> {
+pub fn path(text: &str) -> Result<PathBuf, &'static str> {
     std::path::absolute(text).map_err(|_| "invalid file path")
 }
 

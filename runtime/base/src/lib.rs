@@ -7,8 +7,10 @@
 pub mod atomic;
 pub mod escape;
 pub mod mountinfo;
+pub mod path;
 pub mod process;
 pub mod redact;
+pub mod reports;
 pub mod signal;
 pub mod text;
 pub mod version;

@@ -25,6 +25,15 @@ pub struct Mount {
     pub super_options: String,
 }
 
+impl Mount {
+    /// Whether this binds a directory onto itself, as the agent does to share the kubelet directory.
+    pub fn is_self_bind(&self, all_mounts: &[Mount]) -> bool {
+        all_mounts.iter().filter(|parent| parent.id == self.parent && parent.device == self.device).any(|parent| {
+            self.point.strip_prefix(&parent.point).is_ok_and(|relative| parent.root.join(relative) == self.root)
+        })
+    }
+}
+
 /// The mounts of this process.
 pub fn read() -> io::Result<Vec<Mount>> {
     Ok(parse(&std::fs::read("/proc/self/mountinfo")?))
@@ -66,7 +75,7 @@ fn text(field: &[u8]) -> String {
 }
 
 /// Decodes a path, in which the kernel writes white space and backslashes as `\ooo`.
-pub fn unescape(field: &[u8]) -> PathBuf {
+fn unescape(field: &[u8]) -> PathBuf {
     let mut parts = field.split(|byte| *byte == b'\\');
     let mut path = parts.next().unwrap_or_default().to_vec();
     for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
@@ -79,6 +88,18 @@ pub fn unescape(field: &[u8]) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tells_a_bind_onto_itself_from_other_mounts() {
+        let table = b"1 0 8:1 /sub /var rw\n2 1 8:1 /sub/a\\040b\\134 /var/a\\040b\\134 rw\n3 1 8:1 /x /var/c rw\n4 1 8:2 /sub/d /var/d rw\n";
+        let mounts = parse(table);
+
+        assert_eq!(mounts[1].point, Path::new("/var/a b\\"));
+        assert_eq!(
+            mounts.iter().map(|mount| mount.is_self_bind(&mounts)).collect::<Vec<_>>(),
+            [false, true, false, false]
+        );
+    }
 
     #[test]
     fn a_line_may_have_any_path_several_tags_and_no_source() {

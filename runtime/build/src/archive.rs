@@ -1,6 +1,7 @@
 //! Archive extraction for `ADD`. Archives are detected by content, never by file name.
 
-use skiff_runtime::image::{decompress, extract};
+use skiff_oci::layer::decompress;
+use skiff_runtime::image::extract;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;

@@ -60,6 +60,12 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+impl From<skiff_oci::Error> for Error {
+    fn from(error: skiff_oci::Error) -> Error {
+        skiff_runtime::Error::from(error).into()
+    }
+}
+
 impl From<skiff_runtime::Error> for Error {
     fn from(error: skiff_runtime::Error) -> Error {
         Error::new(error.to_string())

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-pub use skiff_base::redact::redact;
+use skiff_base::redact::redact;
 
 const LOG_BYTES_MAX: u64 = 4 << 20;
 const JOURNAL_LINES: &str = "10000";

@@ -12,7 +12,6 @@ pub mod address;
 pub mod clock;
 pub mod debug;
 pub mod errors;
-pub use skiff_base::escape;
 pub mod limiter;
 pub mod log;
 pub mod memory;

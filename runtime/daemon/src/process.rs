@@ -1,8 +1,7 @@
 //! Process setup: Tokio runtimes, scheduling priority and re-execution.
 
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-pub use skiff_base::process::{binary, self_command, set_binary};
-pub use skiff_base::version::{set_version, version};
+use skiff_base::process::self_command;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::sync::OnceLock;

@@ -107,6 +107,12 @@ impl RegistryError {
 }
 
 /// Converts a store error: a client error for invalid content, otherwise a server error.
+impl From<skiff_oci::Error> for RegistryError {
+    fn from(error: skiff_oci::Error) -> RegistryError {
+        skiff_runtime::Error::from(error).into()
+    }
+}
+
 impl From<skiff_runtime::Error> for RegistryError {
     fn from(error: skiff_runtime::Error) -> RegistryError {
         let code = match &error {

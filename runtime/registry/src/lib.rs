@@ -21,6 +21,7 @@
 mod dispatch;
 mod error;
 mod held;
+mod import;
 mod lists;
 mod manifests;
 mod names;

@@ -7,6 +7,9 @@ use skiff_runtime::image::{Digest, ImageName};
 /// The registry name of repositories without one: `HOST/v2/shop/web` is `skiff.local/shop/web` for any host.
 pub const LOCAL_REGISTRY: &str = "skiff.local";
 
+/// Starts a path with a full name that the specification's grammar excludes, such as `_/localhost:5000/web`.
+const VERBATIM: &str = "_/";
+
 /// A repository of images.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repository {
@@ -58,6 +61,12 @@ fn is_valid_component(part: &str) -> bool {
 impl Repository {
     /// Parses a repository name. If its first component is a host name, it refers to stored images of that registry.
     pub fn read(path: &str) -> Option<Repository> {
+        if let Some(family) = path.strip_prefix(VERBATIM) {
+            let is_full_name =
+                family.len() <= 512 && ImageName::parse(family).is_ok_and(|name| name.family() == family);
+            return is_full_name.then(|| Repository { path: path.into(), family: family.into() });
+        }
+
         if path.len() > 255 || !path.split('/').all(is_valid_component) {
             return None;
         }
@@ -65,6 +74,13 @@ impl Repository {
             path.split_once('/').is_some_and(|(first, _)| first.contains('.') || first == "localhost");
         let family = if is_other_registry { path.to_owned() } else { format!("{LOCAL_REGISTRY}/{path}") };
         Some(Repository { path: path.strip_prefix(&format!("{LOCAL_REGISTRY}/")).unwrap_or(path).to_owned(), family })
+    }
+
+    /// The repository of any image name.
+    pub fn of(name: &ImageName) -> Repository {
+        let family = name.family();
+        let is_standard = Repository::read(&family).is_some_and(|repository| repository.family == family);
+        Repository { path: if is_standard { family.clone() } else { format!("{VERBATIM}{family}") }, family }
     }
 
     /// Returns the name of an image in this repository.
@@ -144,6 +160,18 @@ impl Route {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_image_name_has_a_path() {
+        for text in ["web", "skiff.local/a.b/web", "localhost:5000/web", "[::1]:1/web", "R.example/web", "a/b._c"] {
+            let name = ImageName::parse(text).unwrap();
+            assert_eq!(Repository::read(&Repository::of(&name).path).unwrap().family, name.family());
+        }
+
+        for path in ["_/web", "_/shop/web", "_/skiff.local/shop/../web", "_/skiff.local/shop/web:1"] {
+            assert_eq!(Repository::read(path), None, "{path}");
+        }
+    }
 
     #[test]
     fn qualifies_valid_repository_names() {

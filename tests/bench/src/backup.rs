@@ -91,7 +91,7 @@ async fn write_during(
 
 /// Runs `skiff backup WORDS PATH FILE`.
 async fn skiff(words: &[&str], path: &Path, file: &Path) -> anyhow::Result<()> {
-    let mut command = tokio::process::Command::new(skiff_daemon::process::binary()?);
+    let mut command = tokio::process::Command::new(skiff_base::process::binary()?);
     let done = command.arg("backup").args(words).args([path, file]).output().await?;
     ensure!(done.status.success(), "skiff backup {}: {}", words[0], String::from_utf8_lossy(&done.stderr));
     Ok(())

@@ -15,7 +15,7 @@ static UNTIED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Runs the measured binary, optionally for the cluster in `dir`, and returns its output.
 pub(crate) fn skiff(args: &[&str], dir: Option<&Path>) -> anyhow::Result<String> {
-    let mut command = Command::new(skiff_daemon::process::binary().context("finding this binary")?);
+    let mut command = Command::new(skiff_base::process::binary().context("finding this binary")?);
     command.args(args).args(dir.into_iter().flat_map(|dir| [Path::new("--dir"), dir]));
     let output = command.output().context("running skiff")?;
     ensure!(output.status.success(), "skiff {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));

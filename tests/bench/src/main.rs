@@ -121,7 +121,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let args = <BenchArgs as clap::Parser>::parse();
     let skiff = args.skiff.clone().unwrap_or(std::env::current_exe()?.with_file_name("skiff"));
     anyhow::ensure!(skiff.is_file(), "{} does not exist; build skiff, or name it with --skiff", skiff.display());
-    skiff_daemon::process::set_binary(std::path::absolute(skiff)?);
+    skiff_base::process::set_binary(std::path::absolute(skiff)?);
     skiff_daemon::process::block_on(2, run(args))
 }
 

@@ -60,7 +60,7 @@ impl BenchServer {
         let (port, peer_port) = free_ports().context("finding free ports")?;
         let log_path = dir.join("server.log");
         let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
-        let own = skiff_daemon::process::binary().context("finding this binary")?;
+        let own = skiff_base::process::binary().context("finding this binary")?;
         let mut command = Command::new(own);
         command.arg("server").args((!*IS_OLD_RELEASE).then_some("--config=/dev/null"));
         command.args(["--no-agent", "--name", "s1", "--advertise", "127.0.0.1", "--data-dir"]).arg(dir);

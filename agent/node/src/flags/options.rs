@@ -1,7 +1,7 @@
 //! Startup options of the node agent.
 
 use super::settings;
-use skiff_client::registries::PullArgs;
+use skiff_images::registries::PullArgs;
 use skiff_ingress::Ports;
 use skiff_pods::PressureConfig;
 use std::path::PathBuf;

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::eviction::gc;
 use crate::traits::{EnsuredImage, ImageError, PullPolicy};
 use k8s_openapi::api::core::v1::Pod;
-use skiff_runtime::destination::on_behalf_of;
+use skiff_oci::destination::on_behalf_of;
 use skiff_runtime::image::PullProgress;
 use std::sync::Arc;
 use std::time::Duration;

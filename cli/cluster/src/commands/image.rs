@@ -1,15 +1,17 @@
 //! `skiff image`: manages images in the cluster registry, which nodes can run without an external registry.
 
+use crate::machine::Machine;
+use anyhow::Context as _;
+use skiff_client::registries::RegistryArgs;
 use skiff_console::print::{JsonArgs, print_text};
 use skiff_console::progress::ProgressArgs;
 use skiff_console::table::Table;
 use skiff_console::units::decimal_bytes;
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
-use skiff_operations::image_progress::{PullStep, describe, share};
-use skiff_operations::push::{self, read_docker_config};
-use skiff_proto::fleet as pb;
-use skiff_runtime::image::PullProgress;
+use skiff_operations::image_progress::{PullStep, describe};
+use skiff_operations::push::{self, Destination, read_docker_config};
+use skiff_routes::images::{ImageRecord, Pull};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -45,7 +47,7 @@ enum Verb {
         cluster: ClusterArgs,
     },
     /// Push an image from `skiff build` on this machine, or else from the cluster, to a registry
-    Push(push::PushArgs),
+    Push(PushArgs),
     /// List images in the cluster registry
     #[command(visible_alias = "list")]
     Ls {
@@ -64,7 +66,28 @@ enum Verb {
     },
 }
 
-pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+#[derive(clap::Args, Debug)]
+struct PushArgs {
+    /// Source image
+    name: String,
+    /// Destination: REGISTRY/NAME:TAG
+    to: String,
+    /// Docker config file with registry credentials [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, if
+    /// present]
+    #[arg(long)]
+    docker_config: Option<PathBuf>,
+    #[command(flatten)]
+    registries: RegistryArgs,
+    /// Data directory of `skiff build`
+    #[arg(long, default_value = "/var/lib/skiff/build")]
+    data_dir: PathBuf,
+    #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub async fn run(options: Options, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Import { file, progress, cluster } => {
             let api = cluster.api()?;
@@ -81,22 +104,19 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
         Verb::Pull { name, docker_config, progress, cluster } => {
             // Credential helpers run here, and the server gets only the one registry's credentials.
-            let image = skiff_runtime::image::ImageName::parse(&name)?;
-            let credentials =
-                skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
+            let image = skiff_oci::ImageName::parse(&name)?;
+            let credentials = skiff_oci::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
             let docker_config = credentials.map(|credentials| credentials.to_docker_config(&image)).unwrap_or_default();
 
             let api = cluster.api()?;
             let pull = PullStep::start(progress, &name);
-            let on_progress = |&pb::PullProgress { layers, layers_total, bytes, bytes_total, .. }: &_| {
-                pull.update(PullProgress { layers, layers_total, bytes, bytes_total, ..PullProgress::default() });
-            };
-            let record = api.pull_image(&name, docker_config, on_progress).await?;
+            let request = Pull { reference: name, docker_config: String::from_utf8(docker_config)? };
+            let record = api.pull_image(request, &|progress| pull.update(progress)).await?;
             drop(pull);
 
             print_text(&format!("pulled {}\n", describe(&record)))?;
         }
-        Verb::Push(args) => print_text(&push::run(args).await?)?,
+        Verb::Push(args) => push(args, machine).await?,
         Verb::Ls { output, cluster } => {
             let images = cluster.api()?.images().await?;
             output.print(&images.iter().map(entry).collect::<Vec<_>>(), || table(&images))?;
@@ -112,13 +132,26 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+async fn push(args: PushArgs, machine: &dyn Machine) -> anyhow::Result<()> {
+    let to = Destination::new(&args.to, &args.registries, &args.data_dir, args.docker_config, args.progress)?;
+
+    let manifest = match machine.push_built_image(&args.data_dir, &args.name, &to).await? {
+        Some(manifest) => manifest,
+        None => {
+            let api = args.cluster.api().with_context(|| format!("{} was not built on this machine", args.name))?;
+            to.push_from_cluster(&api, &args.name).await?
+        }
+    };
+    print_text(&format!("pushed {} ({manifest})\n", args.to))
+}
+
 /// An image in the output of `-o json`.
-fn entry(pb::ImageRecord { reference, digest, manifest, created, size, .. }: &pb::ImageRecord) -> skiff_json::Value {
+fn entry(ImageRecord { reference, digest, manifest, created, size, .. }: &ImageRecord) -> skiff_json::Value {
     json!({"name": reference, "id": digest, "manifest": manifest, "created": created, "sizeBytes": size})
 }
 
 /// Formats images with the columns of `docker image ls`.
-fn table(images: &[pb::ImageRecord]) -> String {
+fn table(images: &[ImageRecord]) -> String {
     let rows = images.iter().map(|image| {
         let id = image.digest.split(':').next_back().unwrap_or_default();
         let created = image.created.split('.').next().unwrap_or_default().trim_end_matches('Z').replace('T', " ");
@@ -132,21 +165,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_pull_progress() {
-        let check = |layers, bytes, bytes_total, expected: Option<&str>| {
-            let progress = PullProgress { layers, layers_total: 2, bytes, bytes_total, ..PullProgress::default() };
-            assert_eq!(share(progress).as_deref(), expected);
-        };
-
-        check(0, 0, 0, None);
-        check(0, 9, 200, Some("0%, 0 of 2 layers"));
-        check(1, 119, 200, Some("50%, 1 of 2 layers"));
-        check(2, 200, 200, Some("100%, 2 of 2 layers"));
-    }
-
-    #[test]
     fn formats_image_table() {
-        let image = |reference: &str, size| pb::ImageRecord {
+        let image = |reference: &str, size| ImageRecord {
             reference: reference.into(),
             digest: "sha256:0123456789abcdef".into(),
             size,

@@ -1,28 +1,23 @@
 //! `skiff kubeconfig create`: issues a user's kubeconfig through the CertificateSigningRequest API.
 
-use super::token::join_address;
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
-use skiff_client::{Api, ApiError, LOCAL_CLUSTER_DIR};
+use skiff_client::ServerList;
+use skiff_client::{Api, LOCAL_CLUSTER_DIR};
 use skiff_console::print::print_text;
 use skiff_identity::{CertPair, LEAF_LIFE, user};
 use skiff_json::{Value, json};
-use skiff_operations::connection::{ClusterArgs, encode};
-use skiff_operations::errors::is_missing;
-use skiff_operations::polling::Poller;
-use skiff_types::{base64, meta};
+use skiff_operations::connection::ClusterArgs;
+use skiff_operations::join_tokens::join_address;
+use skiff_operations::users::{self, Grant};
+use skiff_types::meta;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-const RBAC: &str = "rbac.authorization.k8s.io";
 /// The shortest lifetime that a CSR can request.
 const TTL_MIN: SignedDuration = SignedDuration::from_mins(10);
-const SIGNING_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Issue kubeconfigs for users
 #[derive(clap::Args, Debug)]
@@ -113,18 +108,29 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
         Some(text) => skiff_client::grpc::server_address(text).context("--server")?,
         None => default_server(api).await,
     };
-    let role = find_role(api, args).await?;
+    let grant = match (&args.role, &args.clusterrole) {
+        (Some(name), _) => Some(Grant::Role(name)),
+        (_, Some(name)) => Some(Grant::ClusterRole(name)),
+        _ => args.admin.then_some(Grant::Admin),
+    };
+    if let Some(grant) = grant {
+        grant.check(api).await?;
+    }
+    let ca = users::current_ca(api).await?;
+
+    let list = ServerList { servers: api.addresses().await?.servers, aliases: vec![server.clone()] };
 
     let key = user::generate_key()?;
-    let certificate = sign(api, &user::request(&key, &args.name, &args.group)?, args.ttl).await?;
-    let access = match role {
-        Some(role) => bind(api, args, role).await?,
+    let certificate = users::sign(api, &user::request(&key, &args.name, &args.group)?, args.ttl).await?;
+    let access = match grant {
+        Some(grant) => grant.bind(api, &args.name).await?,
         None => "no role was bound (see --admin and --clusterrole), so only existing bindings of the user and its groups apply".into(),
     };
 
-    let text = skiff_client::kubeconfig(&format!("https://{server}"), &api.ca, &CertPair { certificate, key });
+    let text = skiff_client::kubeconfig(&format!("https://{server}"), &ca, &CertPair { certificate, key });
     let mut config: Value = skiff_json::from_str(&text)?;
     let context = format!("{}@skiff", args.name);
+    list.write_to(&mut config["clusters"][0]["cluster"]);
     config["users"][0]["name"] = json!(args.name);
     config["contexts"][0] =
         json!({"name": context, "context": {"cluster": "skiff", "user": args.name, "namespace": api.namespace}});
@@ -139,84 +145,6 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
 async fn default_server(api: &Api) -> String {
     let local = Api::from_kubeconfig(&Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"));
     if local.is_ok_and(|local| local.ca == api.ca) { api.host().to_owned() } else { join_address(api).await }
-}
-
-/// Returns the `roleRef` to bind. The API would accept a binding to a role that does not exist.
-async fn find_role(api: &Api, args: &CreateArgs) -> anyhow::Result<Option<Value>> {
-    let namespace = encode(&api.namespace);
-    let (kind, name, collection, hint) = match (&args.role, &args.clusterrole) {
-        (Some(name), _) => {
-            let hint = format!("in the namespace {}; for view, edit or admin, use --clusterrole", api.namespace);
-            ("Role", name, format!("namespaces/{namespace}/roles"), hint)
-        }
-        (_, Some(name)) => ("ClusterRole", name, "clusterroles".into(), "(see `skiff get clusterroles`)".into()),
-        _ => return Ok(args.admin.then(|| json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": "cluster-admin"}))),
-    };
-
-    let explain_missing = |message: String| move |error| if is_missing(&error) { anyhow!(message) } else { error };
-    let response = api.get(&format!("/api/v1/namespaces/{namespace}")).await;
-    response.map_err(explain_missing(format!("there is no namespace {:?}; create it first", api.namespace)))?;
-    let response = api.get(&format!("/apis/{RBAC}/v1/{collection}/{}", encode(name))).await;
-    response.map_err(explain_missing(format!("there is no {kind} {name:?} {hint}")))?;
-    Ok(Some(json!({"apiGroup": RBAC, "kind": kind, "name": name})))
-}
-
-/// Submits and approves a CSR, and waits for its certificate.
-async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<String> {
-    let spec = json!({
-        "request": base64::encode(request.as_bytes()), "signerName": "kubernetes.io/kube-apiserver-client",
-        "usages": ["digital signature", "client auth"], "expirationSeconds": ttl.as_secs(),
-    });
-    let object = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
-        "metadata": {"generateName": "kubeconfig-"}, "spec": spec});
-    let mut object = api.post(REQUESTS, &object).await?;
-
-    let path = format!("{REQUESTS}/{}", meta::name(&object));
-    object["status"] =
-        json!({"conditions": [{"type": "Approved", "status": "True", "reason": "SkiffKubeconfigCreate"}]});
-    api.put(&format!("{path}/approval"), &object).await?;
-
-    let poller = Poller::new(POLL_INTERVAL, SIGNING_TIMEOUT);
-    while !poller.has_expired() {
-        let status = api.get(&path).await?["status"].take();
-        if let Some(certificate) = status["certificate"].as_str().and_then(base64::decode) {
-            return Ok(String::from_utf8(certificate)?);
-        }
-        if let Some(failed) =
-            meta::list_at(&status, &["conditions"]).iter().find(|condition| condition["type"] == "Failed")
-        {
-            bail!("the cluster did not sign the request: {}", meta::str_at(failed, &["message"]));
-        }
-        poller.pause().await;
-    }
-    bail!("the request {} was not signed in time; the leader must run without --no-controllers", meta::name(&object))
-}
-
-/// Creates the binding unless an earlier run has, and describes it.
-async fn bind(api: &Api, args: &CreateArgs, role: Value) -> anyhow::Result<String> {
-    let user = &args.name;
-    let (kind, collection, scope) = if args.admin {
-        ("ClusterRoleBinding", "clusterrolebindings".into(), String::new())
-    } else {
-        let collection = format!("namespaces/{}/rolebindings", encode(&api.namespace));
-        ("RoleBinding", collection, format!(" in the namespace {}", api.namespace))
-    };
-
-    let name = format!("{user}:{}", meta::str_at(&role, &["name"])).replace(['/', '%'], "-");
-    let subject = json!({"apiGroup": RBAC, "kind": "User", "name": user});
-    let binding = json!({"apiVersion": format!("{RBAC}/v1"), "kind": kind, "metadata": {"name": name},
-        "roleRef": role, "subjects": [subject]});
-
-    let path = format!("/apis/{RBAC}/v1/{collection}");
-    if let Err(error) = api.post(&path, &binding).await {
-        if error.downcast_ref::<ApiError>().is_none_or(|error| error.code != 409) {
-            return Err(error);
-        }
-        let existing = api.get(&format!("{path}/{}", encode(&name))).await?;
-        let is_same = existing["roleRef"] == role && meta::list_at(&existing, &["subjects"]).contains(&subject);
-        ensure!(is_same, "the {kind} {name:?} exists with another role or user; delete it, or bind the role yourself");
-    }
-    Ok(format!("to withdraw its role, delete the {kind} {name}{scope}"))
 }
 
 #[cfg(test)]

@@ -8,20 +8,20 @@ use anyhow::{Context as _, ensure};
 use output::Output;
 use parking_lot::Mutex;
 use skiff_build::{BuildEvent, BuildOptions, Builder, Keep, sanitize};
+use skiff_client::Api;
 use skiff_client::registries::RegistryArgs;
-use skiff_client::{Api, transfer};
 use skiff_console::progress::ProgressArgs;
 use skiff_console::signals::interrupted;
 use skiff_console::units::decimal_bytes;
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::image_progress::PullStep;
 use skiff_operations::push;
-use skiff_proto::fleet as pb;
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum size of a build secret.
@@ -149,7 +149,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
 
     crate::data_dir::open_images(&args.data_dir)?;
     let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
-    args.registries.apply(builder.images())?;
+    skiff_images::registries::apply(&args.registries, builder.images())?;
 
     let task_builder = builder.clone();
     let names = options.names.clone();
@@ -228,7 +228,8 @@ async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> 
             }
         }
         Some(to) => {
-            push::send(store, &record.manifest, to, &push::read_docker_config(None)?, progress).await?;
+            let destination = push::Destination::new(to, &args.registries, &args.data_dir, None, progress)?;
+            destination.push(store, &record.manifest).await?;
             eprintln!("pushed {to} ({})", record.manifest);
         }
     }
@@ -241,13 +242,15 @@ async fn upload_to_cluster(
     record: &ImageRecord,
     args: &BuildArgs,
     progress: ProgressArgs,
-) -> anyhow::Result<Vec<pb::ImageRecord>> {
-    let full_names = args.tag.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
-    let full_names = full_names.collect::<anyhow::Result<Vec<_>>>()?;
-    let chunks = transfer::send_as(store, record.id.to_string(), full_names);
+) -> anyhow::Result<Vec<skiff_routes::images::ImageRecord>> {
+    let names = args.tag.iter().map(|name| skiff_oci::ImageName::parse(name)).collect::<Result<_, _>>()?;
+    let images = [(record.manifest.clone(), names)];
+
     let api = Api::load(&args.cluster.source())?;
     let step = progress.step("pushing to the cluster");
-    api.put_chunks(chunks, push::counter(&step)).await.context("uploading the image to the cluster")
+    api.upload_images(Arc::new(store.clone()), &images, push::counter(&step))
+        .await
+        .context("uploading the image to the cluster")
 }
 
 impl BuildArgs {

@@ -9,6 +9,7 @@ use crate::service::settings::{FLAGS, Settings, server_options};
 use crate::service::systemd::{self, SHUTDOWN_UNIT, Unit, systemctl};
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgMatches, Args, Command};
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
@@ -248,21 +249,10 @@ fn set_file(path: &Path, content: Option<&[u8]>, mode: u32) -> anyhow::Result<()
 /// Replaces a file atomically and durably.
 fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> anyhow::Result<()> {
     let dir = path.parent().unwrap_or(path);
-    let temporary_path = systemd::unfinished(path);
+    let file = AtomicFile::new(path, Durability::Durable).via(systemd::unfinished(path)).mode(mode);
 
-    let attempt = || {
-        fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
-        write(&mut file)?;
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        drop(file);
-        fs::rename(&temporary_path, path)?;
-        File::open(dir)?.sync_all()
-    };
-    attempt()
-        .inspect_err(|_| drop(fs::remove_file(&temporary_path)))
-        .with_context(|| format!("writing {}", path.display()))
+    let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(dir);
+    created.and_then(|()| file.write_with(write)).with_context(|| format!("writing {}", path.display()))
 }
 
 /// The service runs, but the machine did not become ready in time.

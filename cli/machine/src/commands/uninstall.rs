@@ -68,7 +68,7 @@ pub async fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     let step = args.progress.step("stopping the pods");
     for data in data.iter().filter(|data| skiff_node::pods::shutdown::is_agent_running(&data.dir)) {
         // Pods that do not terminate in time are killed below.
-        let _ = skiff_daemon::process::self_command().args(["node-shutdown", "--data-dir"]).arg(&data.dir).output();
+        let _ = skiff_base::process::self_command().args(["node-shutdown", "--data-dir"]).arg(&data.dir).output();
     }
 
     for settings in leaving {

@@ -5,8 +5,9 @@ use crate::local_cluster::{
     ClusterSpec, LocalCluster, claim, context_name, default_dir, overlay_in, registry, store_overlay,
 };
 use anyhow::Context as _;
-use skiff_client::registries::PullArgs;
-use skiff_local::{Folder, Host, Manifest, MergedKubeconfig, PublishedPort, plan};
+use skiff_client::MergedKubeconfig;
+use skiff_images::registries::PullArgs;
+use skiff_local::{Folder, Host, Manifest, PublishedPort, plan};
 use skiff_operations::user_kubeconfig;
 use skiff_types::plural::count;
 use std::path::PathBuf;

@@ -117,7 +117,7 @@ impl Data {
         // Unmounting one mount may propagate to others, or uncover them.
         loop {
             let all_mounts = mounts::read()?;
-            let should_unmount = |mount: &&mounts::Mount| {
+            let should_unmount = |mount: &&skiff_base::mountinfo::Mount| {
                 let is_volume = volume_dirs.iter().any(|parent| mount.point.starts_with(parent));
                 is_volume || mount.point == dir && mount.is_self_bind(&all_mounts) && !is_used_by_kubelet(&dir)
             };

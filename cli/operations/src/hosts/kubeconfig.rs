@@ -5,9 +5,8 @@ use crate::user_kubeconfig::{self, LISTS, find};
 use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use skiff_client::Api;
+use skiff_client::{Api, MergedKubeconfig};
 use skiff_json::Value;
-use skiff_local::MergedKubeconfig;
 use skiff_types::{base64, meta};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -54,13 +53,18 @@ impl UserConfig {
 
     /// Adds and selects the context, with the first of `addresses` that responds. `admin` is a server's kubeconfig.
     pub async fn save(&self, name: &str, mut admin: Value, addresses: &[String], host: &str) -> anyhow::Result<()> {
-        let api = Api::from_text(&admin.to_string(), "admin.kubeconfig".as_ref())?;
+        let api = Api::from_text(&admin.to_string(), "admin.kubeconfig".as_ref())?.with_proxy_variables();
         let has_context = |(_, config): &&(_, Value)| find(config, "contexts", name).is_some();
         let (file, config) = self.files.iter().find(has_context).unwrap_or(&self.files[0]);
 
         let reachable = first_responding(&api, addresses).await;
         let address = reachable.as_ref().or(addresses.first()).context("the server's address is unknown")?;
         admin["clusters"][0]["cluster"]["server"] = format!("https://{address}").into();
+        if reachable.is_some() {
+            let servers = api.at(address.clone()).addresses().await?.servers;
+            ServerList { servers, aliases: vec![address.clone()] }.write_to(&mut admin["clusters"][0]["cluster"]);
+        }
+
         // The user may have set up a tunnel or a proxy.
         if let Some(existing) = find(config, "clusters", name).filter(|_| reachable.is_none()) {
             admin["clusters"][0]["cluster"] = existing["cluster"].clone();
@@ -92,21 +96,32 @@ impl UserConfig {
 
     /// Changes the entries that lead to the API of `api` at its present address.
     pub fn redirect(&self, api: &Api, address: &str) -> anyhow::Result<()> {
+        let path = self.edit_clusters(api, &|cluster| {
+            cluster["server"] = format!("https://{address}").into();
+            ServerList { aliases: vec![address.into()], ..ServerList::of(cluster) }.write_to(cluster);
+        })?;
+
+        let path = path.context("the kubeconfig has no entry that this command can change")?;
+        outln!("{} now has the address https://{address}", path.display());
+        Ok(())
+    }
+
+    /// Returns the file with the entries for `api`, if there is one.
+    fn edit_clusters(&self, api: &Api, edit: &dyn Fn(&mut Value)) -> anyhow::Result<Option<&Path>> {
         let is_affected =
             |entry: &Value| has_ca(entry, &api.ca) && entry["cluster"]["server"] == format!("https://{}", api.host());
         let change = |config: &mut Value| {
             let entries = config.get_mut("clusters").and_then(Value::as_array_mut).into_iter().flatten();
             for entry in entries.filter(|entry| is_affected(entry)) {
-                entry["cluster"]["server"] = format!("https://{address}").into();
+                edit(&mut entry["cluster"]);
             }
         };
 
         let mut files = self.files.iter();
         let file = files.find(|(_, config)| meta::list_at(config, &["clusters"]).iter().any(is_affected));
-        let (file, _) = file.context("the kubeconfig has no entry that this command can change")?;
+        let Some((file, _)) = file else { return Ok(None) };
         user_kubeconfig::edit(file, change)?;
-        outln!("{} now has the address https://{address}", file.path.display());
-        Ok(())
+        Ok(Some(&file.path))
     }
 
     /// Removes the contexts that [`UserConfig::save`] has added for a cluster that no longer exists.
@@ -118,6 +133,23 @@ impl UserConfig {
             }
         }
         Ok(())
+    }
+}
+
+/// Updates the list of servers in the kubeconfig after the members have changed. A failure is only a warning.
+pub async fn update_servers(api: &Api, explicit: Option<&Path>) {
+    let update = async {
+        let list = ServerList { servers: api.addresses().await?.servers, aliases: vec![api.host().into()] };
+        let edit = |cluster: &mut Value| {
+            if ServerList::of(cluster).servers != list.servers {
+                list.write_to(cluster);
+            }
+        };
+        UserConfig::open(explicit)?.edit_clusters(api, &edit).map(drop)
+    };
+
+    if let Err(error) = update.await {
+        eprintln!("warning: cannot update the list of servers in your kubeconfig: {error:#}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::flags::{Flags, Values};
 use skiff_apiserver::{AdmissionOptions, AuditOptions, AuthenticationOptions, AuthorizerOptions};
-use skiff_client::registries::PullArgs;
+use skiff_images::registries::PullArgs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;

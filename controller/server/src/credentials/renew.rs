@@ -4,8 +4,9 @@
 //! A step of the clock also renews it, because it was issued at startup, when the clock may have been wrong.
 
 use crate::ServerState;
-use crate::state::{peer_pem, write_admin_kubeconfig};
+use crate::state::{peer_pem, server_list, write_admin_kubeconfig};
 use anyhow::Context as _;
+use skiff_client::ServerList;
 use skiff_daemon::clock::ClockSteps;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_identity::Subject;
@@ -13,6 +14,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The members are read from memory.
+const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum interval between checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,6 +33,22 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
         if has_failed || has_stepped || server.own.pair().renewal_due() {
             has_failed = tasks::report(renew_with_kubeconfig(&server)).is_none();
         }
+    }
+}
+
+/// Rewrites the admin kubeconfig when a server joins, leaves or moves.
+pub async fn list_servers_in_kubeconfig(server: Arc<ServerState>) -> TaskResult {
+    let stored = server.files.read("admin.kubeconfig").ok().and_then(|text| skiff_json::from_str(&text).ok());
+    let mut listed = stored.map(|config: skiff_json::Value| ServerList::of(&config["clusters"][0]["cluster"]));
+
+    loop {
+        let current = Some(server_list(&server));
+        if listed != current {
+            let _guard = server.cluster_ca.lock();
+            write_admin_kubeconfig(&server)?;
+            listed = current;
+        }
+        tokio::time::sleep(MEMBERS_INTERVAL).await;
     }
 }
 

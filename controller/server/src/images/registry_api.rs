@@ -17,11 +17,11 @@ use skiff_api::status::Status;
 use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
 use skiff_proto::fleet as pb;
 use skiff_registry::{ErrorCode, LOCAL_REGISTRY, NameEntry, NameStore, Registry, RegistryError, Repository, Route};
+use skiff_routes::images::RESOURCE;
 use skiff_runtime::image::{Digest, ImageName};
 use std::sync::Arc;
 
-const GROUP: &str = "registry.skiff.dev";
-const RESOURCE: &str = "images";
+pub(super) const GROUP: &str = "registry.skiff.dev";
 /// This challenge makes clients send a password, which must be a cluster token.
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"skiff\"");
 
@@ -71,7 +71,7 @@ pub fn open(server: &Arc<ServerState>) -> (Arc<Registry<CatalogNames>>, Service)
 }
 
 /// Maps a registry action on a repository to RBAC attributes.
-fn right(right: skiff_registry::Permission, repository: &Repository) -> Permission {
+pub(super) fn right(right: skiff_registry::Permission, repository: &Repository) -> Permission {
     let verb = match right {
         skiff_registry::Permission::Pull => "get",
         skiff_registry::Permission::Push => "create",

@@ -8,10 +8,10 @@ use crate::nodes::api::NodeClients;
 use crate::nodes::streams::AgentConnector;
 use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
-use crate::{ServerState, acme, admin, backup, encryption, health, images, logs, storage, timeline, virtual_ip};
+use crate::{ServerState, acme, admin, backup, health, images, storage};
 use skiff_apiserver::{
-    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, SkiffPaths,
-    TokenSigner, UsageSource,
+    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, Service,
+    SkiffPaths, TokenSigner, UsageSource,
 };
 use skiff_daemon::supervise;
 use skiff_daemon::tasks::{self, Tasks};
@@ -28,14 +28,15 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
     let mut config = api_config(server)?;
     add_callbacks(&mut config, server);
 
-    let extra_services = vec![
-        images::registry(tasks),
-        admin::service(server),
-        health::service(server),
-        timeline::service(server),
-        logs::service(server),
-        virtual_ip::api::service(server),
-    ];
+    let mut router = admin::router(server);
+    let registry = images::registry(tasks, &mut router);
+    let router = Arc::new(router);
+    let extra_services = vec![registry, Service(router.clone())];
+    config.skiff_paths = Some(SkiffPaths(Arc::new(move |verb, path| {
+        let router = router.clone();
+        Box::pin(async move { router.serve_non_resource(&verb, &path).await })
+    })));
+
     let plugins = Plugins {
         authentication: server.options.authentication.clone(),
         authorizers: server.options.authorizers.clone(),
@@ -112,12 +113,6 @@ fn add_callbacks(config: &mut ApiConfig, server: &Arc<ServerState>) {
 
     let state = server.clone();
     config.extra_metrics = Some(ExtraMetrics(Arc::new(move || metrics(&state))));
-
-    let state = server.clone();
-    config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
-        let state = state.clone();
-        Box::pin(async move { encryption::admin::handle(&state, &method, &path).await })
-    })));
 }
 
 fn metrics(server: &ServerState) -> String {
@@ -139,11 +134,7 @@ fn fleet_service(server: &Arc<ServerState>, api: &ApiServer) -> FleetService {
     // An agent can connect before the task that publishes this has run.
     welcome::publish(server);
 
-    let rotation = RotationHandler {
-        store: server.objects.clone(),
-        view: server.view.clone(),
-        heartbeats: server.heartbeats.clone(),
-    };
+    let rotation = RotationHandler::of(server);
     let sessions = Sessions {
         view: server.view.clone(),
         fleet_publisher: server.publisher.clone(),

@@ -52,6 +52,7 @@ pub(super) fn spawn_when_ready(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("promotion", promotion::run);
     tasks.spawn("settings", settings::sync::follow);
     tasks.spawn("encryption-purge", encryption::purge::run);
+    tasks.spawn("admin-kubeconfig", renew::list_servers_in_kubeconfig);
     tasks.spawn("token-keys", token_keys::run);
     tasks.spawn("images", images::replicate);
     tasks.spawn("manifests", manifests::run);

@@ -1,7 +1,7 @@
 //! A server's image store and its copy of the image catalog.
 
-use skiff_client::registries::PullArgs;
 use skiff_fleet::NodeApiError;
+use skiff_images::registries::PullArgs;
 use skiff_registry::PendingBlobs;
 use skiff_runtime::ImageStore;
 use std::path::Path;

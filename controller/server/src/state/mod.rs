@@ -69,14 +69,14 @@ pub(crate) struct ServerState {
     pub calls: Arc<Calls>,
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
-    pub backups: watch::Sender<skiff_backup::ServerStatus>,
+    pub backups: watch::Sender<skiff_routes::backup::ServerStatus>,
     /// This server's list of problems. `None` until the first evaluation.
     pub health: watch::Sender<Option<Arc<skiff_health::Report>>>,
     pub health_inputs: health_inputs::Inputs,
     /// The receivers that alerts do not reach, for that list.
     pub alert_problems: watch::Sender<Vec<skiff_health::Problem>>,
     /// Whether this server could send alerts, for the others.
-    pub alert_claim: watch::Sender<skiff_alerts::Claim>,
+    pub alert_claim: watch::Sender<skiff_routes::alerts::Claim>,
     /// The state of replicated storage, while this server leads.
     pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
     /// When the certificate in each ACME Secret expires, while this server leads.
@@ -153,5 +153,21 @@ pub(crate) fn write_admin_kubeconfig(server: &ServerState) -> anyhow::Result<()>
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
     let pair = server.cluster_ca.ca().issue_for(&admin, &server.files.admin_key()?)?;
     let url = format!("https://127.0.0.1:{}", server.options.listen.port());
-    server.files.write_secret("admin.kubeconfig", &skiff_client::kubeconfig(&url, &server.cluster_ca.bundle(), &pair))
+
+    let mut config: skiff_json::Value =
+        skiff_json::from_str(&skiff_client::kubeconfig(&url, &server.cluster_ca.bundle(), &pair))?;
+    server_list(server).write_to(&mut config["clusters"][0]["cluster"]);
+    server.files.write_secret("admin.kubeconfig", &format!("{config:#}\n"))
+}
+
+/// The servers, and the other addresses that a user may put into a copy of the admin kubeconfig.
+pub(crate) fn server_list(server: &ServerState) -> skiff_client::ServerList {
+    let mut names = vec!["127.0.0.1".to_owned()];
+    names.extend(server.options.tls_san.iter().cloned());
+    names.extend(server.virtual_ip.get().map(|ip| ip.to_string()));
+
+    let port = server.options.listen.port();
+    let aliases =
+        names.iter().map(|name| if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") });
+    skiff_client::ServerList { servers: server.servers(), aliases: aliases.collect() }
 }

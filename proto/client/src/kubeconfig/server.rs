@@ -2,12 +2,21 @@
 
 use super::files::Entry;
 use anyhow::{Context as _, ensure};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use skiff_identity::{ReloadableCert, Trust};
+use skiff_tls::proxy::{Proxies, Proxy, Stream};
+use skiff_tls::trust::ServerTrust;
 use std::io;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_rustls::TlsConnector;
+
+/// Covers DNS, a proxy and TLS. The kernel alone waits two minutes for a dead host, and forever for a hung process.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub type TlsStream = tokio_rustls::client::TlsStream<Stream>;
 
 /// The route to an API server.
 #[derive(Clone)]
@@ -19,46 +28,44 @@ pub struct Server {
     /// The URL is `http://`, as for `kubectl proxy`.
     pub is_plain: bool,
     tls_name: Option<String>,
-    proxy: Option<Url>,
-}
-
-#[derive(Clone)]
-struct Url {
-    scheme: String,
-    /// `user:password`.
-    userinfo: Option<String>,
-    host: String,
-    path: String,
-}
-
-/// Parses a URL with one of the schemes, which come with their default ports. The first scheme is the default.
-fn url(text: &str, schemes: &[(&str, u16)]) -> anyhow::Result<Url> {
-    let (scheme, rest) = text.trim().split_once("://").unwrap_or((schemes[0].0, text.trim()));
-    let scheme_entry = schemes.iter().find(|(supported, _)| supported.eq_ignore_ascii_case(scheme));
-    let (scheme, port) = scheme_entry.with_context(|| format!("the scheme {scheme}:// is not supported"))?;
-
-    let uri: http::Uri = format!("{scheme}://{rest}").parse().context("not a URL")?;
-    let authority = uri.authority().context("the URL has no host")?;
-    let (userinfo, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
-    ensure!(authority.port().is_some() || address == authority.host(), "the port is not a number up to 65535");
-
-    Ok(Url {
-        scheme: (*scheme).to_owned(),
-        userinfo: Some(userinfo.to_owned()).filter(|userinfo| !userinfo.is_empty()),
-        host: format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(*port)),
-        path: uri.path().trim_end_matches('/').to_owned(),
-    })
+    proxy_url: Option<Proxy>,
+    /// They apply without a `proxy-url`.
+    pub proxies: Arc<Proxies>,
 }
 
 impl Server {
     pub fn of(cluster: &Entry) -> anyhow::Result<Server> {
-        let read = |field, schemes: &[(&str, u16)]| {
-            cluster.text(field).map(|text| url(&text, schemes).map_err(|error| cluster.error(field, error))).transpose()
-        };
-        let server = read("server", &[("https", 443), ("http", 80)])?;
-        let Url { scheme, host, path: prefix, .. } = server.ok_or_else(|| cluster.error("server", "not set"))?;
-        let proxy = read("proxy-url", &[("http", 80), ("socks5", 1080)])?;
-        Ok(Server { host, prefix, is_plain: scheme == "http", tls_name: cluster.text("tls-server-name"), proxy })
+        let url = cluster.text("server").ok_or_else(|| cluster.error("server", "not set"))?;
+        let server = Server::parse(url.trim()).map_err(|error| cluster.error("server", error))?;
+
+        let proxy_url = cluster.text("proxy-url").map(|url| Proxy::parse(&url)).transpose();
+        let proxy_url = proxy_url.map_err(|error| cluster.error("proxy-url", error))?;
+        Ok(Server { tls_name: cluster.text("tls-server-name"), proxy_url, ..server })
+    }
+
+    fn parse(url: &str) -> anyhow::Result<Server> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
+        let is_plain = scheme.eq_ignore_ascii_case("http");
+        ensure!(is_plain || scheme.eq_ignore_ascii_case("https"), "the scheme {scheme}:// is not supported");
+
+        let uri: http::Uri = format!("https://{rest}").parse().context("not a URL")?;
+        let authority = uri.authority().context("the URL has no host")?;
+        let address = authority.as_str().rsplit('@').next().unwrap_or_default();
+        ensure!(authority.port().is_some() || address == authority.host(), "the port is not a number up to 65535");
+
+        let port = authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+        Ok(Server {
+            host: format!("{}:{port}", authority.host()),
+            prefix: uri.path().trim_end_matches('/').to_owned(),
+            is_plain,
+            tls_name: None,
+            proxy_url: None,
+            proxies: Arc::default(),
+        })
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        skiff_tls::proxy::is_loopback(self.name_and_port().0)
     }
 
     /// The name that the server's certificate must have.
@@ -72,67 +79,72 @@ impl Server {
         (name.trim_matches(['[', ']']), port.parse().unwrap_or(443))
     }
 
-    /// Opens a TCP connection, through the proxy if there is one.
-    pub async fn dial(&self) -> io::Result<TcpStream> {
-        let tcp = match &self.proxy {
-            None => crate::dial::tcp(&self.host).await?,
-            Some(proxy) => self
-                .tunnel(proxy)
-                .await
-                .map_err(|error| io::Error::other(format!("through the proxy-url {}: {error:#}", proxy.host)))?,
-        };
-        tcp.set_nodelay(true)?;
-        Ok(tcp)
+    /// Opens a connection, through the proxy if there is one. It has no TLS yet.
+    pub async fn dial(&self) -> io::Result<Stream> {
+        self.within_timeout(self.open()).await
     }
 
-    async fn tunnel(&self, proxy: &Url) -> anyhow::Result<TcpStream> {
-        let mut tcp = TcpStream::connect(&proxy.host).await?;
-        if proxy.scheme == "socks5" {
-            // RFC 1928.
+    pub async fn dial_tls(&self, tls: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<TlsStream> {
+        let connect = async { TlsConnector::from(tls).connect(name.clone(), self.open().await?).await };
+        self.within_timeout(connect).await.map_err(|error| explain_wrong_name(error, &name.to_str()))
+    }
+
+    fn proxy(&self) -> Option<&Proxy> {
+        let (name, port) = self.name_and_port();
+        self.proxy_url.as_ref().or_else(|| self.proxies.choose(!self.is_plain, name, port))
+    }
+
+    async fn open(&self) -> io::Result<Stream> {
+        let connect = async {
+            let proxy = self.proxy();
+            let tcp = crate::dial::tcp(&proxy.map_or_else(|| self.host.clone(), Proxy::address)).await?;
+            tcp.set_nodelay(true)?;
+
             let (name, port) = self.name_and_port();
-            tcp.write_all(&[5, 1, 0]).await?;
-            ensure!(tcp.read_u16().await? == 0x0500, "SOCKS5 authentication is not supported");
+            match proxy {
+                Some(proxy) => proxy.tunnel(tcp, name, port).await,
+                None => Ok(Box::new(tcp) as Stream),
+            }
+        };
+        connect.await.map_err(|error| self.name_proxy(error))
+    }
 
-            let head = [5, 1, 0, 3, u8::try_from(name.len())?];
-            tcp.write_all(&[&head, name.as_bytes(), &port.to_be_bytes()].concat()).await?;
+    async fn within_timeout<T>(&self, connect: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|_| {
+            let seconds = CONNECT_TIMEOUT.as_secs();
+            let message = format!("timed out after {seconds} s; check that the server runs, and that its port is open");
+            Err(self.name_proxy(io::Error::new(io::ErrorKind::TimedOut, message)))
+        })
+    }
 
-            let [_, code, _, address_type] = tcp.read_u32().await?.to_be_bytes();
-            ensure!(code == 0, "SOCKS5 error {code}");
-            let address_bytes = match address_type {
-                1 => 4,
-                4 => 16,
-                _ => usize::from(tcp.read_u8().await?),
-            };
-            tcp.read_exact(&mut vec![0; address_bytes + 2]).await?;
-            return Ok(tcp);
+    fn name_proxy(&self, error: io::Error) -> io::Error {
+        let Some(address) = self.proxy().map(Proxy::address) else { return error };
+        if self.proxy_url.is_some() {
+            return io::Error::other(format!("through the proxy-url {address}: {error}"));
         }
 
-        let userinfo = proxy
-            .userinfo
-            .as_deref()
-            .map(|userinfo| percent_encoding::percent_decode_str(userinfo).collect::<Vec<_>>());
-        let auth_header =
-            userinfo.map(|userinfo| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(userinfo)));
-        let request =
-            format!("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}\r\n", self.host, auth_header.unwrap_or_default());
-        tcp.write_all(request.as_bytes()).await?;
+        let variable = if self.is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" };
+        let name = self.name_and_port().0;
+        io::Error::other(format!(
+            "through the proxy {address} of {variable}: {error}; to connect directly, add {name} to NO_PROXY"
+        ))
+    }
+}
 
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") && head.len() < 16 << 10 {
-            head.push(tcp.read_u8().await?);
+fn explain_wrong_name(error: io::Error, name: &str) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+            if name != skiff_identity::SERVER_NAME =>
+        {
+            let fix = format!("restart the servers with --tls-san {name}, or use an address that the certificate has");
+            io::Error::new(error.kind(), format!("{error}; {fix}"))
         }
-        let head = String::from_utf8_lossy(&head);
-        ensure!(head.split(' ').nth(1) == Some("200"), "{:?}", head.lines().next().unwrap_or_default());
-        Ok(tcp)
+        _ => error,
     }
 }
 
 /// The TLS configuration of a cluster. Without a CA, the system's trust store applies.
-pub fn tls(
-    cluster: &Entry,
-    ca: Option<&str>,
-    identity: Option<&ReloadableCert>,
-) -> anyhow::Result<rustls::ClientConfig> {
+pub fn tls(cluster: &Entry, ca: Option<&str>, identity: Option<&ReloadableCert>) -> anyhow::Result<ClientConfig> {
     let trust = match (ca, cluster.value["insecure-skip-tls-verify"] == true) {
         (Some(_), true) => {
             return Err(cluster.error("insecure-skip-tls-verify", "conflicts with certificate-authority; remove one"));
@@ -140,11 +152,12 @@ pub fn tls(
         (None, true) => return Ok(skiff_identity::insecure_client(identity)?),
         (Some(ca), false) => Trust::new(ca).map_err(|error| cluster.error("certificate-authority", error))?,
         (None, false) => {
-            let pem =
-                |der| format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(der));
-            let system_roots: String = rustls_native_certs::load_native_certs().certs.into_iter().map(pem).collect();
-            let cause = |error| format!("not set, and the system's trust store is unusable: {error}");
-            Trust::new(&system_roots).map_err(|error| cluster.error("certificate-authority", cause(error)))?
+            let roots = skiff_tls::roots::system();
+            if roots.is_empty() {
+                let cause = "not set, and the system's trust store is unusable: it has no certificate";
+                return Err(cluster.error("certificate-authority", cause));
+            }
+            return Ok(skiff_identity::client_trusting(ServerTrust::Cas(roots.into()), identity));
         }
     };
     Ok(skiff_identity::client_with(&trust, identity)?)

@@ -1,6 +1,3 @@
-//! Credentials for registries, from pull secrets, Docker's configuration and provider plugins.
+//! Credentials for registries, from the machine's provider plugins.
 
-pub(super) mod credential_helper;
-pub(super) mod credentials;
-pub(super) mod pattern;
 pub(super) mod providers;

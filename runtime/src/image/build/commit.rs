@@ -3,13 +3,13 @@
 //! Nothing is unpacked again: the overlayfs upper directory of one step becomes a lower layer of the next.
 
 use crate::error::{Context, Result, on};
-use crate::image::digest::{Digest, Hashing};
-use crate::image::name::ImageName;
 use crate::image::store::content::ImageStore;
 use crate::image::store::index::{ImageRecord, LayerRecord};
-use crate::image::{CONFIG_TYPE, Descriptor, LAYER_TYPE};
 use crate::overlay::{Overlay, create_upper_dirs, with_mounted};
 use crate::sys;
+use skiff_oci::ImageName;
+use skiff_oci::digest::{Digest, Hashing};
+use skiff_oci::spec::{CONFIG_TYPE, Descriptor, LAYER_TYPE};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};

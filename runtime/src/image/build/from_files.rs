@@ -2,11 +2,11 @@
 
 use super::elf;
 use crate::error::{Context, Error, Result, on};
-use crate::image::name::ImageName;
 use crate::image::store::content::ImageStore;
 use crate::image::store::index::ImageRecord;
-use crate::image::{CONFIG_TYPE, ConfigBlob, Descriptor, ImageConfig, LAYER_TYPE, RootFs, architecture};
 use crate::sys;
+use skiff_oci::ImageName;
+use skiff_oci::spec::{CONFIG_TYPE, ConfigBlob, Descriptor, ImageConfig, LAYER_TYPE, RootFs, architecture};
 use std::fs;
 use std::io::Cursor;
 use std::os::unix::fs::PermissionsExt;

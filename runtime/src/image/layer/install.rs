@@ -1,15 +1,16 @@
 //! Atomic layer unpacking: a layer is unpacked to a staging directory, verified, synced and then renamed into place. A
 //! layer at its final path is therefore complete and matches its digest.
 
-use super::guard::TarGuard;
 use super::outline::Outline;
-use super::unpack::{decompress, unpack};
+use super::unpack::unpack;
 use crate::error::{Context, Error, Result, on};
 use crate::image::build::commit::ScratchDir;
-use crate::image::digest::Hashing;
 use crate::image::store::content::ImageStore;
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::LayerRecord;
+use skiff_oci::digest::Hashing;
+use skiff_oci::layer::decompress;
+use skiff_oci::layer::guard::TarGuard;
 use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -104,7 +105,8 @@ impl ImageStore {
             // The layer is uncompressed, so one digest covers both.
             let mut tar = Hashing::new(blob);
             let unpacked = self.unpack_tar(&mut tar, layer, visibility)?;
-            return tar.finish().1.verify(&layer.blob, "a layer's blob").map(|()| unpacked);
+            tar.finish().1.verify(&layer.blob, "a layer's blob")?;
+            return Ok(unpacked);
         }
 
         let mut raw = Hashing::new(blob);
@@ -115,7 +117,8 @@ impl ImageStore {
 
         io::copy(&mut raw, &mut io::sink()).context(action)?;
         raw.finish().1.verify(&layer.blob, "a layer's blob")?;
-        diff_id.verify(&layer.diff_id, "a layer's content").map(|()| unpacked)
+        diff_id.verify(&layer.diff_id, "a layer's content")?;
+        Ok(unpacked)
     }
 
     /// Stages a tar. The caller must verify its digest.
@@ -128,7 +131,7 @@ impl ImageStore {
         let scratch = self.scratch()?;
         // The default mode, for a layer without an entry for its root.
         fs::set_permissions(scratch.path(), PermissionsExt::from_mode(0o755)).context(on("make", scratch.path()))?;
-        let is_shared = visibility == LayerVisibility::Nodes && self.hosts().peers.is_some();
+        let is_shared = visibility == LayerVisibility::Nodes && self.sources().peers.is_some();
         let outline_dir = is_shared.then(|| self.scratch()).transpose()?;
         let outline = outline_dir.as_ref().map(|dir| Outline::to(&dir.path().join(OUTLINE))).unwrap_or_default();
         unpack(tar, scratch.path(), &outline, &|| self.has_space(0))

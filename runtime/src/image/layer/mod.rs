@@ -1,11 +1,8 @@
 //! Reads the tar archives of layers, unpacks them, and shares them between nodes.
 
-pub(super) mod guard;
 pub(super) mod install;
 pub(super) mod outline;
-pub(super) mod pax;
 pub(super) mod peers;
 pub(super) mod sharing;
 pub(super) mod sparse;
 pub(super) mod unpack;
-pub(super) mod zstd;

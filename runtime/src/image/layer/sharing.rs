@@ -6,12 +6,13 @@ use super::install::{LayerVisibility, StagedLayer};
 use super::outline;
 use super::peers::{LayerOffer, Peers};
 use crate::error::{Context, Error, Result};
-use crate::image::digest::Digest;
-use crate::image::progress::ProgressMeter;
+use crate::image::blocking;
 use crate::image::store::content::ImageStore;
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::LayerRecord;
-use crate::image::{Manifest, blocking};
+use skiff_oci::Digest;
+use skiff_oci::ProgressMeter;
+use skiff_oci::spec::Manifest;
 use std::fs;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl ImageStore {
     /// Tries these peers first for layers, and stores new layers so that they can be shared. For an
     /// [unpacked-only](ImageStore::keep_unpacked_only) store.
     pub fn share_with(&self, peers: Arc<dyn Peers>) {
-        self.hosts().peers = Some(peers);
+        self.sources().peers = Some(peers);
     }
 
     /// The names of the layers that may be shared with any node.
@@ -87,7 +88,7 @@ impl ImageStore {
         meter: &ProgressMeter<'_>,
     ) -> Option<StagedLayer> {
         let (bytes_max, timeout) = bounds(layer.blob != layer.diff_id, size);
-        let peers = self.hosts().peers.clone()?;
+        let peers = self.sources().peers.clone()?;
         // The tar and its unpacked files briefly coexist on disk.
         if size < MIN_SHARED_BYTES || !self.has_space(bytes_max.saturating_mul(2)) {
             return None;

@@ -3,8 +3,8 @@
 //! Such an entry holds only the file's data regions. Formats 0.0 and 0.1 list them in the PAX record, and 1.0, which
 //! bsdtar also writes, in blocks before the data.
 
-use super::guard::{RECORD_BYTES_MAX, limit_exceeded};
-use super::pax::{PaxFields, decimal};
+use skiff_oci::layer::guard::{RECORD_BYTES_MAX, limit_exceeded};
+use skiff_oci::layer::pax::{PaxFields, decimal};
 use std::io::{self, Read};
 
 /// The layout of a sparse file.

@@ -4,17 +4,17 @@
 //! is never followed. Whiteouts (`.wh.x`, `.wh..wh..opq`: OCI image specification, layer.md) are converted to the
 //! overlayfs form: a 0/0 character device, or the attribute `trusted.overlay.opaque`.
 
-use super::guard::{CONTENT_BYTES_MAX, PATH_BYTES_MAX, TarGuard, limit_exceeded};
 use super::outline::Outline;
-use super::pax::PaxFields;
 use super::sparse::{self, SparseMap};
-use super::zstd::MultiFrameDecoder;
 use crate::implicit_dirs;
 use crate::sys::{self, EntryKind};
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
+use skiff_oci::layer::decompress;
+use skiff_oci::layer::guard::{CONTENT_BYTES_MAX, PATH_BYTES_MAX, TarGuard, limit_exceeded};
+use skiff_oci::layer::pax::PaxFields;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -32,28 +32,6 @@ const SPACE_CHECK_BYTES: u64 = 8 << 20;
 const WRITE_BYTES: u64 = 256 << 10;
 /// Maximum disk overhead per entry: one block.
 const ENTRY_BYTES: u64 = 4096;
-
-/// Decompresses a stream if its magic bytes indicate gzip or zstd.
-pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut magic = [0u8; 4];
-    let mut filled = 0;
-    while filled < magic.len() {
-        match source.read(&mut magic[filled..])? {
-            0 => break,
-            count => filled += count,
-        }
-    }
-
-    let stream = io::Cursor::new(magic[..filled].to_vec()).chain(source);
-    if magic[..2] == [0x1f, 0x8b] {
-        return Ok(Box::new(flate2::read::MultiGzDecoder::new(stream)));
-    }
-    // A Zstandard stream may start with a skippable frame, as those of pzstd do.
-    if matches!(magic, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
-        return Ok(Box::new(MultiFrameDecoder::new(stream)));
-    }
-    Ok(Box::new(stream))
-}
 
 /// Unpacks a layer's uncompressed tar into the existing, empty `target`. Fails once `has_space` returns false.
 pub fn unpack(source: impl Read, target: &Path, outline: &Outline, has_space: &dyn Fn() -> bool) -> io::Result<()> {
@@ -290,7 +268,10 @@ impl Metadata {
             kind: if is_old_directory { EntryType::Directory } else { header.entry_type() },
             mode: Mode::from_bits_truncate(header.mode().unwrap_or(0o644) & 0o7777),
             owner: (Uid::from_raw(id("uid", header.uid())?), Gid::from_raw(id("gid", header.gid())?)),
-            mtime: pax.mtime().unwrap_or(TimeSpec::new(header.mtime().unwrap_or(0) as i64, 0)),
+            mtime: match pax.mtime() {
+                Some((seconds, nanoseconds)) => TimeSpec::new(seconds, nanoseconds.into()),
+                None => TimeSpec::new(header.mtime().unwrap_or(0) as i64, 0),
+            },
             device: libc::makedev(number(header.device_major()), number(header.device_minor())),
             link,
             attributes: pax.attributes().filter(|(name, _)| !name.starts_with("trusted.overlay.")).collect(),

@@ -3,13 +3,14 @@
 //! The manifest gives the blob's length and digest. Extra bytes are rejected, and a download that makes almost no
 //! progress is aborted.
 
-use super::distribution::{RegistryError, Repository};
 use crate::image::blocking;
-use crate::image::digest::Digest;
 use crate::image::store::content::ImageStore;
 use crate::image::store::upload::Upload;
-use reqwest::header::CONTENT_RANGE;
-use reqwest::{Response, StatusCode};
+use hyper::StatusCode;
+use hyper::header::CONTENT_RANGE;
+use skiff_oci::Digest;
+use skiff_oci::registry::distribution::{RegistryError, Repository};
+use skiff_oci::registry::transport::Response;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,18 +1,19 @@
 //! Pulls one image from one repository: manifest, configuration, then layers, a few at a time. Finished layers are
 //! unpacked while others are still downloading.
 
-use super::distribution::{RegistryError, Repository};
 use super::download::download;
-use crate::image::digest::Digest;
-use crate::image::document::decode;
+use crate::image::blocking;
 use crate::image::layer::install::{LayerVisibility, StagedLayer};
-use crate::image::name::ImageName;
-use crate::image::progress::{ProgressMeter, PullProgress};
-use crate::image::store::content::{DOCUMENT_BYTES_MAX, ImageStore};
+use crate::image::store::content::ImageStore;
 use crate::image::store::index::LayerRecord;
-use crate::image::{Descriptor, Manifest, blocking, choose_for};
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use skiff_oci::Digest;
+use skiff_oci::ImageName;
+use skiff_oci::document::{DOCUMENT_BYTES_MAX, decode};
+use skiff_oci::registry::distribution::{RegistryError, Repository};
+use skiff_oci::spec::{Descriptor, Manifest, choose_for};
+use skiff_oci::{ProgressMeter, PullProgress};
 use std::collections::BTreeMap;
 use tokio::sync::Semaphore;
 

@@ -1,13 +1,5 @@
-//! The client of image registries: pulls, pushes, and the configuration of each host.
+//! Pulls images from registries into the store.
 
-pub(super) mod advice;
-pub(super) mod blob_push;
-pub(super) mod challenge;
-pub(super) mod distribution;
 pub(super) mod download;
 pub(super) mod fetch;
-pub(super) mod hosts;
 pub(super) mod pull;
-pub(super) mod push;
-pub(super) mod ssrf;
-pub(super) mod tls;

@@ -1,21 +1,22 @@
 //! Image pull entry points: the order in which mirrors, the registry and credentials are tried. Mirrors come first, and
 //! receive only their own credentials.
 
-use super::advice::{Attempt, explain};
-use super::distribution::{RegistryError, Repository};
 use super::fetch::Fetch;
-use super::hosts::Endpoint;
 use crate::error::{Error, Result};
-use crate::image::auth::credentials::Credentials;
 use crate::image::auth::providers::CredentialProviders;
 use crate::image::blocking;
-use crate::image::digest::Digest;
-use crate::image::name::ImageName;
-use crate::image::progress::PullProgress;
-use crate::image::store::content::ImageStore;
+use crate::image::store::content::{ImageStore, Sources};
 use crate::image::store::disk_space::explain_disk_full;
 use crate::image::store::index::{ImageRecord, PullAccess};
+use skiff_oci::Credentials;
+use skiff_oci::Digest;
+use skiff_oci::ImageName;
+use skiff_oci::PullProgress;
+use skiff_oci::registry::advice::{Attempt, explain};
+use skiff_oci::registry::distribution::{RegistryError, Repository};
+use skiff_oci::registry::hosts::Endpoint;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The reason one endpoint did not provide an image.
 struct Failure {
@@ -27,7 +28,7 @@ impl ImageStore {
     /// Sets a registry configuration directory in addition to `/etc/skiff/registries`: `DIR/HOST[:PORT]/ca.crt` (PEM)
     /// and `DIR/HOST[:PORT]/mirrors`.
     pub fn trust(&self, dir: PathBuf) {
-        self.hosts().dir = Some(dir);
+        self.sources().hosts.dir = Some(dir);
     }
 
     /// Trusts the CA certificates in a PEM file for one registry (`host` or `host:port`).
@@ -35,13 +36,13 @@ impl ImageStore {
     /// # Errors
     /// The file cannot be read, or holds no certificate.
     pub fn trust_for(&self, registry: &str, file: &Path) -> Result<()> {
-        self.hosts().trust(registry, file)
+        Ok(self.sources().hosts.trust(registry, file)?)
     }
 
     /// Uses these plugins for pulls without credentials. They belong to the machine, so every pod on it may use the
     /// resulting images.
     pub fn set_credential_providers(&self, providers: CredentialProviders) {
-        self.hosts().providers = providers;
+        self.sources().providers = providers;
     }
 
     /// Pulls and unpacks an image for this machine's architecture, skipping content that is already stored.
@@ -89,8 +90,21 @@ impl ImageStore {
         self.pull_from_any(&Fetch { store: self, name, unpacked: false, report }, credentials).await
     }
 
+    /// Pushes a stored image, as [`skiff_oci::registry::push`] does.
+    pub async fn push(
+        &self,
+        root: &Digest,
+        to: &ImageName,
+        credentials: Option<&Credentials>,
+        on_bytes: impl Fn(u64) + Send + Sync + 'static,
+    ) -> Result<()> {
+        let _writing = self.writing();
+        let hosts = self.sources().hosts.clone();
+        Ok(skiff_oci::registry::push(self, root, to, &hosts, credentials, Arc::new(on_bytes)).await?)
+    }
+
     async fn pull_from_any(&self, fetch: &Fetch<'_>, credentials: Option<&Credentials>) -> Result<Digest> {
-        let hosts = self.hosts().clone();
+        let Sources { hosts, providers, .. } = self.sources().clone();
         let name = fetch.name;
         let mut notes = String::new();
         for mirror in hosts.mirrors(name)? {
@@ -106,7 +120,7 @@ impl ImageStore {
         let origin = hosts.origin(name)?;
         let passwords = match credentials {
             Some(credentials) => vec![credentials.clone()],
-            None => hosts.providers.credentials(name, &mut notes).await,
+            None => providers.credentials(name, &mut notes).await,
         };
 
         let mut fetched = pull_from(fetch, &origin, passwords.first()).await?;
@@ -134,10 +148,13 @@ async fn pull_from(
     let attempt = Attempt { registry: &endpoint.host, with_password: credentials.is_some(), pushing: false };
     Ok(match fetched.await {
         Ok(manifest) => Ok(manifest),
-        Err(RegistryError::Store(error)) if error.is_disk_full() => {
-            return Err(explain_disk_full(error, fetch.store.dir()));
+        Err(RegistryError::Store(error)) => {
+            let reason = error.to_string();
+            match error.downcast::<Error>() {
+                Ok(error) if error.is_disk_full() => return Err(explain_disk_full(*error, fetch.store.dir())),
+                _ => Err(Failure { reason, not_found: false }),
+            }
         }
-        Err(RegistryError::Store(error)) => Err(Failure { reason: error.to_string(), not_found: false }),
         Err(error) => Err(Failure { reason: explain(attempt, &error), not_found: error.is_not_found() }),
     })
 }

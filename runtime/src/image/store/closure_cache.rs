@@ -1,8 +1,8 @@
 //! Cache of the blob and manifest digests that an image manifest or index references, directly or transitively.
 //! Manifests are immutable, and each uncached lookup would read and hash every document.
 
-use crate::image::digest::Digest;
 use parking_lot::{Mutex, MutexGuard};
+use skiff_oci::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -10,15 +10,17 @@
 use super::closure_cache::ClosureCache;
 use super::index::{ImageRecord, Index, IndexFile, LayerRecord, PullAccess};
 use crate::error::{Context, Error, Result, on};
-use crate::image::auth::credentials::Credentials;
-use crate::image::digest::{Digest, Hashing};
-use crate::image::document::decode;
-use crate::image::name::ImageName;
-use crate::image::registry::hosts::RegistryHosts;
-use crate::image::{ConfigBlob, Manifest, architecture, choose_for};
+use crate::image::auth::providers::CredentialProviders;
+use crate::image::layer::peers::Peers;
 use crate::owned::{ProcessDir, lock_dir};
 use crate::private;
 use parking_lot::{Mutex, MutexGuard};
+use skiff_oci::Credentials;
+use skiff_oci::ImageName;
+use skiff_oci::blobs::{self, Blobs as _};
+use skiff_oci::digest::{Digest, Hashing};
+use skiff_oci::registry::hosts::RegistryHosts;
+use skiff_oci::spec::{ConfigBlob, Manifest, architecture, choose_for};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
@@ -26,9 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::SystemTime;
-
-/// Size limit for manifests and configurations, which are read into memory.
-pub(in crate::image) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 
 /// Maximum number of `VOLUME` paths of an image.
 const VOLUMES_MAX: usize = 256;
@@ -58,7 +57,7 @@ struct Inner {
     dir: PathBuf,
     /// This process's directory for temporary files.
     process_dir: ProcessDir,
-    hosts: Mutex<RegistryHosts>,
+    sources: Mutex<Sources>,
     state: Mutex<State>,
     closures: ClosureCache,
     /// Bytes of disk space that must stay free.
@@ -126,6 +125,16 @@ impl Drop for WriteGuard {
     }
 }
 
+/// Where pulls get images from.
+#[derive(Clone, Default)]
+pub(in crate::image) struct Sources {
+    pub hosts: RegistryHosts,
+    /// Credential provider plugins of this machine.
+    pub providers: CredentialProviders,
+    /// Other nodes, which are tried first for layers.
+    pub peers: Option<Arc<dyn Peers>>,
+}
+
 impl ImageStore {
     /// Opens a store, creating its directories if needed. `insecure`: registries (`host:port`) without TLS.
     pub fn open(dir: &Path, insecure: &[String]) -> Result<ImageStore> {
@@ -151,7 +160,10 @@ impl ImageStore {
         let inner = Inner {
             dir: dir.to_owned(),
             process_dir,
-            hosts: Mutex::new(RegistryHosts { insecure: insecure.to_vec(), ..RegistryHosts::default() }),
+            sources: Mutex::new(Sources {
+                hosts: RegistryHosts { insecure: insecure.to_vec(), ..RegistryHosts::default() },
+                ..Sources::default()
+            }),
             state: Mutex::new(state),
             closures: ClosureCache::default(),
             reserved_bytes: AtomicU64::default(),
@@ -213,8 +225,8 @@ impl ImageStore {
         Ok(result)
     }
 
-    pub(in crate::image) fn hosts(&self) -> MutexGuard<'_, RegistryHosts> {
-        self.inner.hosts.lock()
+    pub(in crate::image) fn sources(&self) -> MutexGuard<'_, Sources> {
+        self.inner.sources.lock()
     }
 
     pub(in crate::image) fn dir(&self) -> &Path {
@@ -361,29 +373,12 @@ impl ImageStore {
 
     /// Reads a manifest or configuration and verifies its digest.
     pub(in crate::image) fn document<T: serde::de::DeserializeOwned>(&self, digest: &Digest) -> Result<T> {
-        decode(&self.document_text(digest)?)
-            .map_err(|reason| Error::Format { what: format!("the document {digest}"), reason })
+        Ok(blobs::read(self, digest)?)
     }
 
     /// The raw bytes of a manifest or configuration, verified against its digest.
     pub fn document_text(&self, digest: &Digest) -> Result<Vec<u8>> {
-        let path = self.blob_path(digest);
-        let size = fs::metadata(&path).context(on("read", &path))?.len();
-        if size > DOCUMENT_BYTES_MAX {
-            let reason = format!("it has {size} bytes, more than {DOCUMENT_BYTES_MAX}");
-            return Err(Error::Format { what: format!("the document {digest}"), reason });
-        }
-
-        let bytes = fs::read(&path).context(on("read", &path))?;
-        let actual = Digest::of(&bytes);
-        if actual != *digest {
-            return Err(Error::Digest {
-                what: path.display().to_string(),
-                expected: digest.to_string(),
-                actual: actual.to_string(),
-            });
-        }
-        Ok(bytes)
+        Ok(self.text(digest)?)
     }
 
     /// Adds an image whose blobs are all stored to the index, unpacking and verifying its layers. An index manifest

@@ -3,12 +3,12 @@
 
 use crate::error::{Context, Error, Result, on};
 use crate::image::ImageConfig;
-use crate::image::auth::credentials::Credentials;
-use crate::image::digest::Digest;
-use crate::image::name::ImageName;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_oci::Credentials;
+use skiff_oci::Digest;
+use skiff_oci::ImageName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;

@@ -4,7 +4,7 @@
 use super::content::ImageStore;
 use crate::error::{Context, Result, on};
 use crate::image::build::commit::ScratchDir;
-use crate::image::digest::{Digest, Hashing};
+use skiff_oci::digest::{Digest, Hashing};
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;

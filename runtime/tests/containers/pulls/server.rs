@@ -2,7 +2,8 @@
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
-use skiff_runtime::image::{Digest, architecture, decompress};
+use skiff_oci::layer::decompress;
+use skiff_runtime::image::{Digest, architecture};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

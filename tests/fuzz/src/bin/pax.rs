@@ -2,14 +2,11 @@
 
 #![no_main]
 
-#[path = "../../../../runtime/src/image/layer/guard.rs"]
-mod guard;
-#[path = "../../../../runtime/src/image/layer/pax.rs"]
-mod pax;
 #[path = "../../../../runtime/src/image/layer/sparse.rs"]
 mod sparse;
 
 use libfuzzer_sys::fuzz_target;
+use skiff_oci::layer::pax;
 use std::io::{self, Read as _};
 
 fuzz_target!(|input: &[u8]| {

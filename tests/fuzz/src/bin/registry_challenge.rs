@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../../runtime/src/image/registry/challenge.rs"]
+#[path = "../../../../runtime/oci/src/registry/challenge.rs"]
 mod challenge;
 
 use libfuzzer_sys::fuzz_target;

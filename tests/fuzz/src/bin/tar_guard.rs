@@ -2,13 +2,8 @@
 
 #![no_main]
 
-#[path = "../../../../runtime/src/image/layer/guard.rs"]
-mod guard;
-#[path = "../../../../runtime/src/image/layer/pax.rs"]
-mod pax;
-
-use guard::{RECORD_BYTES_MAX, TarGuard};
 use libfuzzer_sys::fuzz_target;
+use skiff_oci::layer::guard::{RECORD_BYTES_MAX, TarGuard};
 use std::io::{self, Read as _};
 use tar::{Archive, EntryType, Header};
 

@@ -2,9 +2,11 @@
 
 use anyhow::{Context as _, ensure};
 use skiff_client::Api;
+use skiff_client::kinds::{Node, NodeExt as _};
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::hosts::control::{Control, State};
 use skiff_operations::hosts::host::{Facts, Host, NOTHING_CHANGED, collect, is_same_cluster, on_each};
+use skiff_operations::hosts::kubeconfig::update_servers;
 use skiff_operations::hosts::layout;
 use skiff_operations::hosts::machine::{self, InstallArgs, Machine, Tokens};
 use skiff_operations::hosts::targets::Target;
@@ -40,6 +42,7 @@ pub async fn run(options: Options, service: ServiceFlags) -> anyhow::Result<()> 
     let destinations: Vec<_> = targets.iter().map(|target| &target.destination).collect();
     let add = async |hosts: &[Host]| add(hosts, &targets, &api, &state, &options).await;
     if let Some(state) = Host::with_all(&destinations, options.install.progress, add).await? {
+        update_servers(&api, options.cluster.source().file.as_deref()).await;
         outln!("all hosts are ready; {}", state.summary());
         outln!("{}", machine::TEST_NETWORK);
     }
@@ -112,7 +115,7 @@ async fn plan<'a>(
     }
 
     let server_node = state.voters().find_map(|server| state.node(&server.name)).or(state.nodes.first());
-    let runtime = server_node.and_then(|node| node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str());
+    let runtime = server_node.and_then(Node::info).map(|info| &info.container_runtime_version);
     if let Some(version) = runtime.and_then(|runtime| runtime.strip_prefix("skiff://")) {
         machine::warn_of_versions(&machines, version);
     }

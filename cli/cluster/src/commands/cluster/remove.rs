@@ -2,26 +2,21 @@
 //!
 //! The Node is deleted last, so a repeated command still finds a machine that it has already uninstalled.
 
-use crate::commands::drain;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use skiff_backup::ClusterStatus;
-use skiff_client::Api;
+use skiff_client::kinds::{Node, NodeExt as _, Pod};
+use skiff_client::{Api, ResultExt as _};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::progress::ProgressArgs;
-use skiff_json::json;
-use skiff_operations::connection::{KubeconfigArgs, encode};
-use skiff_operations::errors::is_missing;
+use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::hosts::control::{Server, State};
 use skiff_operations::hosts::host::{Facts, Host, Unreachable, is_same_cluster};
-use skiff_operations::hosts::kubeconfig::{UserConfig, first_responding};
+use skiff_operations::hosts::kubeconfig::{UserConfig, first_responding, update_servers};
 use skiff_operations::hosts::ssh::{Destination, quote};
-use skiff_operations::objects::is_ready;
 use skiff_operations::polling::Poller;
 use skiff_operations::relays::{ADD_RELAY, dependent_pair};
 use skiff_operations::whatif::WhatIf;
-use skiff_operations::{images, storage};
+use skiff_operations::{drain, images, storage};
 use skiff_types::local_volumes::LocalVolume;
-use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -98,7 +93,7 @@ async fn remove_lost(destination: &Destination, api: &Api, state: &State, option
         }
     };
 
-    let is_running = state.node(name).is_some_and(is_ready) || state.server(name).is_some_and(Server::is_up);
+    let is_running = state.node(name).is_some_and(Node::is_ready) || state.server(name).is_some_and(Server::is_up);
     ensure!(!is_running, "{name} is running; remove it without --lost, or switch it off first");
     check_losses(api, state, name, false, options).await?;
     delete(api, state, name, options).await
@@ -117,7 +112,7 @@ async fn remove_reachable(host: &Host, api: &Api, state: &State, options: &Optio
     let name = identify(&facts, api, state).context(label.clone())?;
 
     let is_last = name.as_ref().is_some_and(|name| state.voters().all(|server| server.name == *name));
-    let is_drainable = !is_last && name.as_ref().and_then(|name| state.node(name)).is_some_and(is_ready);
+    let is_drainable = !is_last && name.as_ref().and_then(|name| state.node(name)).is_some_and(Node::is_ready);
     match &name {
         Some(name) => check_losses(api, state, name, is_drainable, options).await?,
         None if options.purge => confirm(&[format!("--purge deletes the volumes and backups on {label}")], options)?,
@@ -148,22 +143,21 @@ async fn remove_reachable(host: &Host, api: &Api, state: &State, options: &Optio
 /// Returns the name of the host's server or Node, if the cluster has one.
 fn identify(facts: &Facts, api: &Api, state: &State) -> anyhow::Result<Option<String>> {
     let name = facts.name(&Default::default());
-    let info =
-        |name: &str, field: &str| state.node(name).map(|node| meta::str_at(node, &["status", "nodeInfo", field]));
+    let info = |name: &str| state.node(name).and_then(Node::info);
     let is_running =
-        |name: &str| state.node(name).is_some_and(is_ready) || state.server(name).is_some_and(Server::is_up);
-    let is_this_boot = |name: &str| info(name, "bootID") == Some(facts.boot_id.as_str());
+        |name: &str| state.node(name).is_some_and(Node::is_ready) || state.server(name).is_some_and(Server::is_up);
+    let is_this_boot = |name: &str| info(name).is_some_and(|info| info.boot_id == facts.boot_id);
 
     if let Some(joined) = &facts.joined {
         ensure!(is_same_cluster(&joined.ca, &api.ca), "it belongs to another cluster; select that with --context");
-        let is_replaced = state.node(&name).is_some_and(is_ready) && !is_this_boot(&name);
+        let is_replaced = state.node(&name).is_some_and(Node::is_ready) && !is_this_boot(&name);
         ensure!(!is_replaced, "another machine runs as {name}, and stays; run `skiff uninstall` on this one");
         return Ok(state.names().contains(&name.as_str()).then_some(name));
     }
 
     // The host was uninstalled, by an interrupted command or by hand.
     let is_own = |other: &&str| {
-        info(other, "machineID") == Some(facts.machine_id.as_str())
+        info(other).is_some_and(|info| info.machine_id == facts.machine_id)
             && (is_this_boot(other) || (*other == name && !is_running(other)))
     };
     let own = state.names().into_iter().find(is_own);
@@ -206,8 +200,8 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
         losses.push(format!("{name} has the ONLY COPY of {volumes} (see `skiff volume ls`); {fix}"));
     }
 
-    let decode = |(key, _)| anyhow::Ok(skiff_json::from_value(cluster.object(key)?.clone())?);
-    let pods: Vec<k8s_openapi::api::core::v1::Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
+    let decode = |(key, _)| cluster.object(key).map(skiff_client::kinds::decode);
+    let pods: Vec<Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
     let services = pods.iter().filter(|pod| skiff_folders::service_of(pod).is_some());
     let mounts = services.flat_map(skiff_folders::written_by).filter(|mount| !mount.is_excluded);
     let mut paths = recorded_folders(api, name).await?;
@@ -232,8 +226,7 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
 
 /// The node's folders that backups know of, which include those of stopped services and other `hostPath` volumes.
 async fn recorded_folders(api: &Api, name: &str) -> anyhow::Result<BTreeSet<String>> {
-    let status = api.get(skiff_server::backup::STATUS).await.context("listing the cluster's data")?;
-    let status: ClusterStatus = skiff_json::from_value(status)?;
+    let status = api.request(&skiff_routes::backup::STATUS, &()).await.context("listing the cluster's data")?;
 
     let folders = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
     Ok(folders.map(|folder| folder.name).collect())
@@ -272,18 +265,17 @@ fn confirm(losses: &[String], options: &Options) -> anyhow::Result<()> {
 }
 
 async fn drain(node: &str, options: &Options) -> anyhow::Result<()> {
-    let drain = drain::Options {
+    let request = drain::Request {
         node: node.to_owned(),
         move_volumes: options.move_volumes,
         dry_run: false,
         delete_emptydir_data: options.delete_emptydir_data || options.force,
         progress: options.progress,
-        cluster: options.cluster.clone(),
     };
-    match drain::run(drain).await {
+    match drain::run(&Api::load(&options.cluster.source())?, &request).await {
         // A volume that the user wants moved is never left behind.
         Err(error) if options.force && !options.move_volumes => eprintln!("continuing because of --force: {error:#}"),
-        outcome => _ = outcome.with_context(|| format!("draining {node}"))?,
+        outcome => outcome.with_context(|| format!("draining {node}"))?,
     }
     Ok(())
 }
@@ -314,14 +306,13 @@ async fn delete(api: &Api, state: &State, name: &str, options: &Options) -> anyh
         if State::read(api).await?.server(name).is_some() {
             api.remove_member(name).await?;
         }
-        match api.delete(&format!("/api/v1/nodes/{}", encode(name)), &json!({})).await {
-            Err(error) if !is_missing(&error) => Err(error),
-            _ => State::read(api).await,
-        }
+        api.all::<Node>().delete(name).await.if_found()?;
+        State::read(api).await
     };
     let remaining = Poller::new(POLL_INTERVAL, ELECTION_TIMEOUT).retry(delete, |_| true).await;
     let remaining = remaining.with_context(|| format!("cannot delete {name} from the cluster; repeat this command"))?;
 
+    update_servers(api, options.cluster.source().file.as_deref()).await;
     let is_virtual = api.addresses().await?.virtual_ip.is_some_and(|ip| ip.api == api.host());
     if !is_virtual && let Some(address) = first_responding(api, &addresses).await.filter(|found| found != api.host()) {
         let config = UserConfig::open(options.cluster.source().file.as_deref());

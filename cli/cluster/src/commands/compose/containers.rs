@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use skiff_compose::dns_label;
 use skiff_json::Value;
-use skiff_runtime::image::ImageName;
+use skiff_oci::ImageName;
 use skiff_types::{compose, meta};
 
 /// As in Docker, a container that has run for this long has started successfully.

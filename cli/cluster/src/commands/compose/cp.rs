@@ -181,7 +181,7 @@ fn unpack(archive: File, name: &str, args: &CpArgs) -> anyhow::Result<()> {
     let staging = tempfile::tempdir_in(dir)?;
     let content = staging.path().join("content");
 
-    let mut archive = tar::Archive::new(skiff_runtime::image::TarGuard::new(archive));
+    let mut archive = tar::Archive::new(skiff_oci::TarGuard::new(archive));
     archive.set_preserve_ownerships(args.archive);
     archive.unpack(&content)?;
     Ok(merge(content.join(name).components().as_path(), &Path::new(dir).join(new_name))?)

@@ -11,8 +11,8 @@ use skiff_compose::pins::DIGEST;
 use skiff_compose::{Build, Conversion, Image, Project, Record, Settings, dns_label};
 use skiff_console::progress::ProgressArgs;
 use skiff_json::{Value, json};
-use skiff_proto::fleet::ImageRecord;
-use skiff_runtime::image::ImageName;
+use skiff_oci::ImageName;
+use skiff_routes::images::ImageRecord;
 use skiff_types::compose::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
 use skiff_types::meta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +136,7 @@ pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()>
 }
 
 async fn build_image(project: &ProjectArgs, build: &Build, progress: ProgressArgs) -> anyhow::Result<()> {
-    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
     command
         .args(["build", "--push", &format!("--tag={}", full_name(&build.image))])
         .args(&build.flags)

@@ -9,7 +9,7 @@ use skiff_console::signals::{hung_up, interrupted};
 use skiff_json::{Value, json};
 use skiff_operations::errors::is_missing;
 use skiff_operations::polling::Poller;
-use skiff_pods::BuiltIn;
+use skiff_routes::exec::BuiltIn;
 use skiff_types::compose::RESTART;
 use skiff_types::meta;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub struct KillArgs {
 }
 
 fn parse_signal(text: &str) -> Result<i32, &'static str> {
-    skiff_runtime::signal_number(text).ok_or("expected a signal such as SIGHUP, TERM or 9")
+    skiff_base::signal::signal_number(text).ok_or("expected a signal such as SIGHUP, TERM or 9")
 }
 
 pub async fn run(objects: &Objects, args: KillArgs) -> anyhow::Result<ExitCode> {

@@ -2,9 +2,10 @@
 
 use super::wait::WaitArgs;
 use anyhow::{Context as _, ensure};
-use skiff_client::Api;
-use skiff_runtime::image::ImageName;
-use skiff_types::meta;
+use skiff_client::kinds::{Node, ResourceExt as _};
+use skiff_client::{Api, Selector};
+use skiff_oci::ImageName;
+use skiff_operations::binary::is_server_binary;
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt as _;
 
@@ -30,14 +31,17 @@ impl ImageArgs {
             return Ok(image.clone());
         }
 
+        let can_build =
+            skiff_base::process::binary().and_then(|own| is_server_binary(&own)).context("reading this binary")?;
+        ensure!(can_build, "building Ceph's image needs Linux and the full skiff binary; {ALTERNATIVE}");
         ensure!(nix::unistd::geteuid().is_root(), "building Ceph's image needs root; use sudo, or {ALTERNATIVE}");
         let local_arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-        for node in meta::list_at(&api.get("/api/v1/nodes").await?, &["items"]) {
-            let node_arch = meta::label(node, "kubernetes.io/arch").unwrap_or(local_arch);
+        for node in api.all::<Node>().list(&Selector::ALL).await? {
+            let node_arch = node.label("kubernetes.io/arch").unwrap_or(local_arch);
             ensure!(
                 node_arch == local_arch,
                 "this machine is {local_arch}, and node {} is {node_arch}; {ALTERNATIVE}",
-                meta::name(node)
+                node.name()
             );
         }
 
@@ -49,7 +53,7 @@ impl ImageArgs {
 async fn build(wait: &WaitArgs, is_update: bool) -> anyhow::Result<String> {
     let name = format!("skiff.local/ceph:{}", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S"));
 
-    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
     command.args(["build", "--push", "--tag", &name]).args(wait.cluster.arguments());
     command.args(is_update.then_some("--no-cache"));
     command.args(wait.progress.quiet.then_some("--quiet")).arg("-").stdin(Stdio::piped()).stdout(std::io::stderr());

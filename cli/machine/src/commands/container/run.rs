@@ -52,7 +52,7 @@ pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
 fn open_host(data_dir: &Path, args: &RunArgs) -> anyhow::Result<ContainerHost> {
     check(args)?;
     let host = ContainerHost::open(data_dir, &args.registries.insecure)?;
-    args.registries.apply(host.runtime.images())?;
+    skiff_images::registries::apply(&args.registries, host.runtime.images())?;
     Ok(host)
 }
 

@@ -110,7 +110,7 @@ async fn commits(demo: &DemoClient<'_>) -> anyhow::Result<Vec<String>> {
 
 /// Runs a command as a user would, and returns its output.
 async fn skiff(cluster: &LocalCluster, arguments: &[&str], input: &str) -> anyhow::Result<String> {
-    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
     command.args(arguments).env("KUBECONFIG", cluster.dir.join("kubeconfig"));
 
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;

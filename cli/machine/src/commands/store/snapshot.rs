@@ -4,6 +4,7 @@ use super::member::MemberArgs;
 use super::peers;
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
+use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use skiff_store::RestoreOptions;
@@ -118,9 +119,9 @@ async fn save(args: SaveArgs) -> anyhow::Result<()> {
     }
     ensure!(remaining == 0, "the snapshot stream ended {remaining} bytes early; try again");
 
-    file.sync_all().with_context(|| format!("writing {}", path.display()))?;
     let status = skiff_store::snapshot_status(path)?;
-    std::fs::rename(path, &args.file).with_context(|| format!("renaming the snapshot to {}", args.file.display()))?;
+    let committed = AtomicFile::new(&args.file, Durability::OldOrNew).via(path.clone()).commit(&file);
+    committed.with_context(|| format!("writing {}", args.file.display()))?;
 
     println!(
         "saved {} at revision {}, {size} bytes, to {}",

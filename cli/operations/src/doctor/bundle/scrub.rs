@@ -1,7 +1,7 @@
 //! Removes credentials from the free text of a bundle: logs, and the messages of events and conditions.
 
 use regex::Regex;
-use skiff_daemon::debug::redact;
+use skiff_base::redact::redact;
 use skiff_json::Value;
 use skiff_types::meta::{list_at, name, str_at};
 use std::sync::LazyLock;

@@ -1,8 +1,8 @@
 //! The kubelet's CredentialProviderConfig (v1): the provider programs and the images that they match.
 
-use crate::image::auth::pattern;
 use crate::image::duration;
 use serde::Deserialize;
+use skiff_oci::auth::pattern;
 use std::time::Duration;
 
 const VERSION: &str = "kubelet.config.k8s.io/v1";

@@ -7,11 +7,11 @@ mod config;
 mod plugin;
 mod response;
 
-use super::credentials::Credentials;
-use super::pattern;
 use crate::error::{Context, Error, Result, on};
-use crate::image::name::ImageName;
 use plugin::Plugin;
+use skiff_oci::Credentials;
+use skiff_oci::ImageName;
+use skiff_oci::auth::pattern;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

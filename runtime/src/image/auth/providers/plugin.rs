@@ -3,8 +3,8 @@
 
 use super::config::Provider;
 use super::response::CachedResponse;
-use crate::image::auth::credentials::Credentials;
-use crate::image::name::ImageName;
+use skiff_oci::Credentials;
+use skiff_oci::ImageName;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -1,10 +1,10 @@
 //! Responses of kubelet credential provider plugins (CredentialProviderResponse), with their cache scope and lifetime.
 
-use crate::image::auth::credentials::Credentials;
-use crate::image::auth::pattern;
 use crate::image::duration;
-use crate::image::name::ImageName;
 use serde::Deserialize;
+use skiff_oci::Credentials;
+use skiff_oci::ImageName;
+use skiff_oci::auth::pattern;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

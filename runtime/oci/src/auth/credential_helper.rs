@@ -4,7 +4,7 @@
 //! They run only for the configuration of the user at the command line, never for a pull secret.
 
 use super::credentials::Credentials;
-use crate::image::name::ImageName;
+use crate::name::ImageName;
 use serde_json::Value;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};

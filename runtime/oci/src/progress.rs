@@ -37,7 +37,7 @@ impl<'a> ProgressMeter<'a> {
     }
 
     /// Sets the totals from the layer sizes, and returns their sum.
-    pub(super) fn begin(&self, sizes: impl ExactSizeIterator<Item = u64>) -> u64 {
+    pub fn begin(&self, sizes: impl ExactSizeIterator<Item = u64>) -> u64 {
         let layers_total = sizes.len() as u64;
         let bytes_total = sizes.fold(0, u64::saturating_add);
         self.count(|progress| *progress = PullProgress { layers_total, bytes_total, ..PullProgress::default() });

@@ -4,59 +4,50 @@
 //! duration of a request, or check the token only after the body has arrived. The blob is then sent in chunks.
 
 use super::distribution::{RegistryError, Repository};
-use crate::image::digest::Digest;
-use futures_util::{Stream, stream};
-use reqwest::{StatusCode, Url};
-use std::fs::File;
+use crate::blobs::{Blob, OnBytes};
+use crate::digest::Digest;
+use hyper::StatusCode;
+use skiff_tls::http::Body;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use url::Url;
 
 /// The chunk sizes to fall back to. The last one is nginx's default limit for a request.
 const CHUNK_BYTES: [u64; 2] = [16 << 20, 1 << 20];
-const READ_BYTES: u64 = 64 << 10;
 const RETRIES_MAX: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
-/// A stored blob that can be read any number of times.
-pub struct Blob {
-    file: File,
-    length: u64,
+/// A blob whose bytes are reported once each, also if they are sent again.
+struct CountedBlob {
+    content: Blob,
     /// The offset up to which progress was reported.
-    reported: AtomicU64,
-    on_bytes: Box<dyn Fn(u64) + Send + Sync>,
+    reported: Arc<AtomicU64>,
+    on_bytes: OnBytes,
 }
 
-impl Blob {
-    /// `on_bytes` counts each byte once, also if it is sent again.
-    pub fn new(file: File, length: u64, on_bytes: impl Fn(u64) + Send + Sync + 'static) -> Arc<Blob> {
-        Arc::new(Blob { file, length, reported: AtomicU64::new(0), on_bytes: Box::new(on_bytes) })
-    }
-
-    fn read(&self, range: Range<u64>) -> std::io::Result<Vec<u8>> {
-        let mut piece = vec![0; (range.end - range.start) as usize];
-        self.file.read_exact_at(&mut piece, range.start)?;
-
-        let before = self.reported.fetch_max(range.end, Ordering::Relaxed);
-        (self.on_bytes)(range.end.saturating_sub(before));
-        Ok(piece)
-    }
-
-    fn stream(self: Arc<Blob>, range: Range<u64>) -> impl Stream<Item = std::io::Result<Vec<u8>>> + Send + Sync {
-        let starts = stream::iter(range.clone().step_by(READ_BYTES as usize));
-        futures_util::StreamExt::then(starts, move |start| {
-            let blob = self.clone();
-            let piece = start..range.end.min(start + READ_BYTES);
-            async move { tokio::task::spawn_blocking(move || blob.read(piece)).await? }
-        })
+impl CountedBlob {
+    fn body(&self, range: Range<u64>) -> Body {
+        let reported = self.reported.clone();
+        let on_bytes = self.on_bytes.clone();
+        let count = move |piece: Range<u64>| {
+            let before = reported.fetch_max(piece.end, Ordering::Relaxed);
+            on_bytes(piece.end.saturating_sub(before));
+        };
+        self.content.body(range, Box::new(count))
     }
 }
 
 /// Uploads a blob, unless the repository has it.
-pub async fn push_blob(repository: &Repository, digest: &Digest, blob: &Arc<Blob>) -> Result<(), RegistryError> {
-    let mut part_bytes = blob.length;
+pub async fn push_blob(
+    repository: &Repository,
+    digest: &Digest,
+    content: Blob,
+    on_bytes: OnBytes,
+) -> Result<(), RegistryError> {
+    let blob = &CountedBlob { content, reported: Arc::default(), on_bytes };
+    let mut part_bytes = blob.content.bytes();
     let mut failures = 0;
 
     // A request whose response was lost may have completed the upload.
@@ -78,14 +69,14 @@ async fn send_parts(
     repository: &Repository,
     mut upload: Url,
     digest: &Digest,
-    blob: &Arc<Blob>,
+    blob: &CountedBlob,
     part_bytes: u64,
 ) -> Result<(), RegistryError> {
     let mut sent = 0;
-    while sent < blob.length {
-        let part = sent..blob.length.min(sent.saturating_add(part_bytes));
-        let body = || blob.clone().stream(part.clone());
-        upload = repository.upload_part(upload, part.clone(), blob.length, body).await?;
+    while sent < blob.content.bytes() {
+        let part = sent..blob.content.bytes().min(sent.saturating_add(part_bytes));
+        let body = || blob.body(part.clone());
+        upload = repository.upload_part(upload, part.clone(), blob.content.bytes(), body).await?;
         sent = part.end;
     }
     repository.finish_upload(upload, digest.as_str()).await

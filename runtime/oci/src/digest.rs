@@ -37,7 +37,7 @@ impl Digest {
     }
 
     /// Fails unless this digest, computed from `subject`, equals `expected`.
-    pub(super) fn verify(&self, expected: &Digest, subject: &str) -> Result<()> {
+    pub fn verify(&self, expected: &Digest, subject: &str) -> Result<()> {
         if self == expected {
             return Ok(());
         }

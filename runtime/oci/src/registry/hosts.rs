@@ -3,18 +3,15 @@
 //! Each registry has a directory, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`; a mirror's may have
 //! `password`. They are read on each pull, so a pod that is waiting for its image gets it as soon as the file exists.
 
+use crate::auth::credentials::Credentials;
 use crate::error::{Context, Error, Result, on};
-use crate::image::auth::credentials::Credentials;
-use crate::image::auth::providers::CredentialProviders;
-use crate::image::layer::peers::Peers;
-use crate::image::name::ImageName;
-use reqwest::Url;
+use crate::name::ImageName;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use url::Url;
 
 /// The machine-wide registry configuration directory.
 pub const REGISTRIES_DIR: &str = "/etc/skiff/registries";
@@ -29,10 +26,6 @@ pub struct RegistryHosts {
     pub dir: Option<PathBuf>,
     /// Additional CA certificates by registry.
     pub ca_certs: Vec<(String, CertificateDer<'static>)>,
-    /// Credential provider plugins of this machine.
-    pub providers: CredentialProviders,
-    /// Other nodes, which are tried first for layers.
-    pub peers: Option<Arc<dyn Peers>>,
 }
 
 /// A repository at a registry, or at a mirror of it.

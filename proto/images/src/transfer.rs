@@ -1,21 +1,17 @@
-//! Image archive streaming over gRPC, bridging blocking readers and writers to chunk channels.
+//! Image archive streaming over gRPC.
 //!
 //! Agents use it to fetch images from servers, and servers to fetch from each other.
 
-use crate::grpc;
 use anyhow::Context as _;
+use skiff_client::grpc;
+use skiff_client::images::chunks::{self, ChunkReader, MAX_CHUNKS_IN_FLIGHT};
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::{Digest, NamedManifest, ProgressMeter};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::Write;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
-
-/// A server buffers about ten chunks for each fetching node.
-const CHUNK_BYTES: usize = 256 << 10;
-/// Maximum chunks in flight, which bounds memory use with a slow disk or network.
-const MAX_CHUNKS_IN_FLIGHT: usize = 4;
 
 /// Streams the output of `write` as chunks. Stops early if the receiver is dropped.
 fn chunks(
@@ -24,19 +20,12 @@ fn chunks(
 ) -> mpsc::Receiver<pb::ImageChunk> {
     let (sender, receiver) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
     tokio::task::spawn_blocking(move || {
-        let mut writer = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter { sender });
+        let mut writer = chunks::writer(sender);
         if let Err(error) = write(&mut writer) {
             tracing::warn!("sending image {description}: {error}");
         }
     });
     receiver
-}
-
-/// Streams the archive of an unpacked image, tagged only with these full names.
-pub fn send_as(store: &ImageStore, reference: String, names: Vec<String>) -> mpsc::Receiver<pb::ImageChunk> {
-    let store = store.clone();
-    let image = reference.clone();
-    chunks(reference, move |writer| store.export_as(&image, Some(&names), writer))
 }
 
 /// Streams the packed blobs under a manifest, except those that the receiver has.
@@ -57,21 +46,8 @@ pub async fn read_archive<T: Send + 'static>(
     read: impl FnOnce(&ImageStore, ChunkReader) -> skiff_runtime::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let store = store.clone();
-    let reader = ChunkReader { chunks, current: bytes::Bytes::new() };
+    let reader = ChunkReader::new(chunks);
     Ok(tokio::task::spawn_blocking(move || read(&store, reader)).await??)
-}
-
-/// Copies the image that `record` describes from the server behind `channel` into `store`, packed and unpacked.
-pub async fn fetch(
-    store: &ImageStore,
-    channel: Channel,
-    record: &pb::ImageRecord,
-    meter: &ProgressMeter<'_>,
-) -> anyhow::Result<Vec<ImageRecord>> {
-    // Existing blobs must not be collected while the rest is downloaded.
-    let _writing = store.writing();
-    let request = request(record, store.architecture(), |blob| store.blob_bytes(blob).is_none());
-    receive(store, channel, request, Some(meter), |store, archive| store.import(archive)).await
 }
 
 /// Copies the packed blobs of all platforms of an image, to serve them to others.
@@ -161,40 +137,4 @@ async fn receive<T: Send + 'static>(
     let (copied, imported) = tokio::join!(copy, read_archive(store, receiver, read));
     copied.with_context(|| format!("receiving the image {reference}"))?;
     imported
-}
-
-/// A blocking reader over a chunk channel.
-pub struct ChunkReader {
-    chunks: mpsc::Receiver<pb::ImageChunk>,
-    current: bytes::Bytes,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        while self.current.is_empty() {
-            match self.chunks.blocking_recv() {
-                Some(chunk) => self.current = chunk.data,
-                None => return Ok(0),
-            }
-        }
-        let count = self.current.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&self.current.split_to(count));
-        Ok(count)
-    }
-}
-
-struct ChunkWriter {
-    sender: mpsc::Sender<pb::ImageChunk>,
-}
-
-impl Write for ChunkWriter {
-    fn write(&mut self, data: &[u8]) -> std::io::Result<usize> {
-        let part = &data[..data.len().min(CHUNK_BYTES)];
-        let chunk = pb::ImageChunk { data: bytes::Bytes::copy_from_slice(part) };
-        self.sender.blocking_send(chunk).map_err(|_| std::io::ErrorKind::BrokenPipe)?;
-        Ok(part.len())
-    }
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
 }

@@ -6,13 +6,11 @@
 
 use crate::destination::{Blocked, TenantFilter, check_address, current_tenant};
 use parking_lot::Mutex;
-use reqwest::Url;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use skiff_tls::http::AddressFilter;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
-
-const PROXY_VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+use url::Url;
 
 /// The addresses that one registry may direct requests to.
 #[derive(Clone)]
@@ -55,6 +53,11 @@ impl AddressPolicy {
         self.check(address(url)?, &[port]).err()
     }
 
+    pub fn filter(&self) -> AddressFilter {
+        let policy = self.clone();
+        Arc::new(move |name, addresses| Ok(policy.filter_addresses(name, addresses)?))
+    }
+
     fn check(&self, address: IpAddr, ports: &[u16]) -> Result<(), &'static str> {
         match check_address(address) {
             Err(Blocked::Loopback) if self.local.get() == Some(&true) => {}
@@ -79,24 +82,6 @@ impl AddressPolicy {
         addresses.retain(|address| blocked(address).is_none());
         if addresses.is_empty() { Err(BlockedName { name: name.into(), reason }) } else { Ok(addresses) }
     }
-}
-
-impl Resolve for AddressPolicy {
-    fn resolve(&self, name: Name) -> Resolving {
-        let policy = self.clone();
-        Box::pin(async move {
-            let addresses: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-            let addresses =
-                if is_proxy(name.as_str()) { addresses } else { policy.filter_addresses(name.as_str(), addresses)? };
-            Ok(Box::new(addresses.into_iter()) as Addrs)
-        })
-    }
-}
-
-/// Proxies are configured by the administrator, so any address is allowed.
-fn is_proxy(name: &str) -> bool {
-    let mut proxies = PROXY_VARIABLES.iter().filter_map(|variable| std::env::var(variable).ok());
-    proxies.any(|proxy| proxy.split(['/', ':', '@']).any(|part| part.eq_ignore_ascii_case(name)))
 }
 
 /// A URL's address, if it needs no DNS lookup.

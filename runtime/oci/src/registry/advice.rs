@@ -162,6 +162,11 @@ fn trust_advice(registry: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::registry::transport::Request;
+    use skiff_tls::http::{AddressFilter, Client};
+    use skiff_tls::trust::ServerTrust;
+    use std::sync::Arc;
+    use std::time::Duration;
 
     fn assert_advice(advice: Option<String>, expected: &str) {
         assert!(
@@ -187,17 +192,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_blocked_name_gets_no_advice_about_name_servers() {
-        struct Blocking;
-        impl reqwest::dns::Resolve for Blocking {
-            fn resolve(&self, name: reqwest::dns::Name) -> reqwest::dns::Resolving {
-                let blocked = BlockedName { name: name.as_str().into(), reason: "it is on this machine" };
-                Box::pin(async { Err(blocked.into()) })
-            }
-        }
-
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).dns_resolver(Blocking).build().unwrap();
-        let error = client.get("http://x.invalid/").send().await.unwrap_err();
+        let block: AddressFilter =
+            Arc::new(|_, _| Err(BlockedName { name: "x.invalid".into(), reason: "it is on this machine" }.into()));
+        let client = Client::new(ServerTrust::Anyone, Duration::from_secs(60), Some(block));
+        let request = Request::new(hyper::Method::GET, &"http://localhost/".parse().unwrap());
+        let error = request.send(&client).await.err().unwrap();
 
         let message = explain(Attempt { registry: "x.invalid", with_password: false, pushing: false }, &error.into());
         assert!(message.ends_with("x.invalid is blocked: it is on this machine"), "{message}");

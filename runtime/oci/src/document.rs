@@ -3,6 +3,8 @@
 
 use serde::de::DeserializeOwned;
 
+/// Size limit for manifests and configurations, which are read into memory.
+pub const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of objects and arrays: enough for an index of 20,000 entries, each with a platform and annotations.
 const CONTAINERS_MAX: usize = 60_000;
 /// Maximum number of quotes and commas.
@@ -23,7 +25,7 @@ pub fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::Manifest;
+    use crate::spec::Manifest;
 
     #[test]
     fn a_document_has_a_bounded_number_of_parts() {

@@ -1,8 +1,8 @@
 //! Registry credentials, and their lookup in Docker configuration files.
 
 use super::pattern;
-use crate::image::digest::Digest;
-use crate::image::name::ImageName;
+use crate::digest::Digest;
+use crate::name::ImageName;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde_json::Value;
@@ -26,7 +26,7 @@ impl std::fmt::Debug for Credentials {
 const MATCHES_MAX: usize = 16;
 
 /// Docker's user name for a password that is an OAuth refresh token.
-pub(in crate::image) const IDENTITY_TOKEN: &str = "<token>";
+pub const IDENTITY_TOKEN: &str = "<token>";
 
 impl Credentials {
     /// A Docker configuration that holds only these credentials, for one image's registry.
@@ -55,7 +55,7 @@ impl Credentials {
     }
 
     /// A hash that identifies the credentials without storing them.
-    pub(in crate::image) fn digest(&self) -> String {
+    pub fn digest(&self) -> String {
         let parts = [self.username.as_bytes(), &[0], self.password.as_bytes()];
         Digest::of(&parts.concat()).to_string()
     }

@@ -2,7 +2,7 @@
 //!
 //! Source: RFC 9110, section 11.6.1; Distribution's "Token Authentication Specification".
 
-use reqwest::Url;
+use url::Url;
 
 /// A bearer token challenge: `Bearer realm="https://auth.example/token",service="registry.example"`.
 #[derive(Debug, Default, PartialEq, Eq)]

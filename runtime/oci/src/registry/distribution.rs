@@ -9,23 +9,24 @@
 use super::challenge::Challenge;
 use super::hosts::Endpoint;
 use super::ssrf::AddressPolicy;
-use super::tls::client_config;
+use super::transport::{Request, Response, TransportError};
+use crate::auth::credentials::{Credentials, IDENTITY_TOKEN};
+use crate::digest::Digest;
 use crate::error::Error;
-use crate::image::auth::credentials::{Credentials, IDENTITY_TOKEN};
-use crate::image::digest::Digest;
-use futures_util::{Stream, TryStreamExt as _};
-use http_body_util::StreamBody;
-use hyper::body::{Bytes, Frame};
-use reqwest::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE,
-    RETRY_AFTER, WWW_AUTHENTICATE,
+use http_body_util::BodyExt as _;
+use hyper::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE, RETRY_AFTER,
+    WWW_AUTHENTICATE,
 };
-use reqwest::{RequestBuilder, Response, StatusCode, Url};
+use hyper::{Method, StatusCode};
+use skiff_tls::http::{Body, BoxError, Client, full};
+use skiff_tls::trust::ServerTrust;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
+use url::Url;
 
 /// Error bodies are truncated to this size.
 const ERROR_BYTES_MAX: usize = 16 << 10;
@@ -52,7 +53,7 @@ type Authorizations = HashMap<String, HeaderValue>;
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error("the registry request failed")]
-    Transport(#[source] reqwest::Error),
+    Transport(#[from] TransportError),
     #[error("the registry has not responded for {} s; check the network, and try again", STALL_TIMEOUT.as_secs())]
     Stalled,
     /// An error status and its message.
@@ -82,16 +83,12 @@ pub enum RegistryError {
     InvalidCa(#[from] rustls::Error),
     /// The store rejected the content.
     #[error(transparent)]
-    Store(#[from] Error),
+    Store(BoxError),
 }
 
-impl From<reqwest::Error> for RegistryError {
-    fn from(mut error: reqwest::Error) -> RegistryError {
-        // The query may contain an object store's signature, which is as sensitive as a password.
-        if let Some(url) = error.url_mut() {
-            url.set_query(None);
-        }
-        RegistryError::Transport(error)
+impl From<Error> for RegistryError {
+    fn from(error: Error) -> RegistryError {
+        RegistryError::Store(error.into())
     }
 }
 
@@ -106,7 +103,7 @@ impl RegistryError {
     }
 
     /// Whether the same request may succeed later.
-    pub(in crate::image) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             RegistryError::Transport(_) | RegistryError::Stalled | RegistryError::Interrupted(..) => true,
             RegistryError::Status(status, _) => matches!(status.as_u16(), 408 | 499 | 500 | 502..=504 | 520..),
@@ -117,9 +114,9 @@ impl RegistryError {
 
 /// An authenticated client for one repository of a registry.
 pub struct Repository {
-    client: reqwest::Client,
+    client: Client,
     address_policy: AddressPolicy,
-    /// `https://registry.example/v2`
+    /// `https://registry.example/v2/`
     base: Url,
     repository: String,
     credentials: Option<Credentials>,
@@ -132,27 +129,15 @@ pub struct Repository {
 
 impl Repository {
     pub fn new(endpoint: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, RegistryError> {
-        // Another provider may be installed already; any will do.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         // Docker Hub's actual registry host.
         let host = if endpoint.host == "docker.io" { "index.docker.io" } else { &endpoint.host };
-        let base = Url::parse(&format!("{}://{host}/v2", if endpoint.plain { "http" } else { "https" }));
+        let base = Url::parse(&format!("{}://{host}/v2/", if endpoint.plain { "http" } else { "https" }));
         let base = base.map_err(|error| RegistryError::Malformed("name", error.to_string()))?;
         let address_policy = AddressPolicy::of(&base);
 
-        let builder = || {
-            reqwest::Client::builder()
-                .redirect(reqwest::redirect::Policy::none())
-                .dns_resolver(address_policy.clone())
-                .connect_timeout(CONNECT_TIMEOUT)
-                .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
-        };
-        let client = if endpoint.ca_certs.is_empty() {
-            // The default fails on a machine without CA certificates, which a registry without TLS does not need.
-            builder().build().or_else(|_| builder().tls_certs_only([]).build())?
-        } else {
-            builder().tls_backend_preconfigured(client_config(&endpoint.ca_certs)?).build()?
-        };
+        // The system's CAs apply too, because layers and tokens may come from other hosts.
+        let trust = ServerTrust::system_and(&endpoint.ca_certs)?;
+        let client = Client::new(trust, CONNECT_TIMEOUT, Some(address_policy.filter()));
 
         Ok(Repository {
             client,
@@ -184,13 +169,13 @@ impl Repository {
     /// The digest of a manifest by a HEAD request; none if the registry does not report it.
     pub async fn manifest_digest(&self, reference: &str, accepted: &[&str]) -> Option<Digest> {
         let url = self.url(&format!("manifests/{reference}"));
-        let response = self.call(|| self.client.head(&url).header(ACCEPT, accepted.join(", "))).await.ok()?;
+        let response = self.call(|| Request::new(Method::HEAD, &url).header(ACCEPT, accepted.join(", "))).await.ok()?;
         Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
     /// Authenticates if the registry requires it.
     pub async fn authenticate(&self) -> Result<(), RegistryError> {
-        let response = self.send(&|| self.client.get(format!("{}/", self.base)), &Authorizations::new()).await?;
+        let response = self.send(&|| Request::new(Method::GET, &self.base), &Authorizations::new()).await?;
         // Another host may know the repository by another name, which only a request for it shows.
         if self.is_registry(response.url()) {
             self.handle_challenge(&response).await?;
@@ -206,20 +191,21 @@ impl Repository {
         bytes_max: usize,
     ) -> Result<Vec<u8>, RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
-        let response =
-            self.call(|| self.client.get(&url).header(ACCEPT, accepted.join(", ")).timeout(BODY_TIMEOUT)).await?;
+        let response = self
+            .call(|| Request::new(Method::GET, &url).header(ACCEPT, accepted.join(", ")).timeout(BODY_TIMEOUT))
+            .await?;
         read(response, bytes_max, "a manifest").await
     }
 
     /// Requests a blob, from an offset if the registry supports ranges. The caller must limit how much it reads.
     pub async fn blob(&self, digest: &str, offset: u64) -> Result<Response, RegistryError> {
-        let get = || self.client.get(self.url(&format!("blobs/{digest}")));
+        let get = || Request::new(Method::GET, &self.url(&format!("blobs/{digest}")));
         self.call(|| if offset == 0 { get() } else { get().header(RANGE, format!("bytes={offset}-")) }).await
     }
 
     /// Whether the repository has a blob.
     pub async fn has_blob(&self, digest: &str) -> Result<bool, RegistryError> {
-        match self.call(|| self.client.head(self.url(&format!("blobs/{digest}")))).await {
+        match self.call(|| Request::new(Method::HEAD, &self.url(&format!("blobs/{digest}")))).await {
             Ok(_) => Ok(true),
             // A HEAD response has no body with the reason, so the upload is attempted to get the real error.
             Err(RegistryError::Status(..) | RegistryError::DeniedElsewhere(..)) => Ok(false),
@@ -229,41 +215,45 @@ impl Repository {
 
     /// Starts the upload of a blob. Returns its URL, and the smallest part that the registry accepts.
     pub async fn start_upload(&self) -> Result<(Url, u64), RegistryError> {
-        let started = self.call(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
+        let started =
+            self.call(|| Request::new(Method::POST, &self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
         let minimum = started.headers().get("oci-chunk-min-length").and_then(|value| value.to_str().ok()?.parse().ok());
         Ok((location(&started)?, minimum.unwrap_or(0)))
     }
 
     /// Sends a part of a blob of `length` bytes, and returns the upload's next URL. `body` is called for each attempt.
-    pub async fn upload_part<S: Stream<Item = std::io::Result<Vec<u8>>> + Send + Sync + 'static>(
+    pub async fn upload_part(
         &self,
         upload: Url,
         part: Range<u64>,
         length: u64,
-        body: impl Fn() -> S,
+        body: impl Fn() -> Body,
     ) -> Result<Url, RegistryError> {
         let patch = || {
             let progress = self.progress.clone();
-            let frames = body().inspect_ok(move |_| progress.notify_one()).map_ok(Bytes::from).map_ok(Frame::data);
-            let mut request = self.client.patch(upload.clone()).header(CONTENT_TYPE, BINARY);
+            let frames = body().map_frame(move |frame| {
+                progress.notify_one();
+                frame
+            });
+            let mut request = Request::new(Method::PATCH, &upload).header(CONTENT_TYPE, BINARY);
             if part != (0..length) {
                 request = request.header(CONTENT_RANGE, format!("{}-{}", part.start, part.end - 1));
             }
-            request.header(CONTENT_LENGTH, part.end - part.start).body(reqwest::Body::wrap(StreamBody::new(frames)))
+            request.header(CONTENT_LENGTH, part.end - part.start).body(frames.boxed_unsync())
         };
         location(&self.call(patch).await?)
     }
 
     pub async fn finish_upload(&self, mut upload: Url, digest: &str) -> Result<(), RegistryError> {
         upload.query_pairs_mut().append_pair("digest", digest);
-        let put = || self.client.put(upload.clone()).header(CONTENT_TYPE, BINARY).header(CONTENT_LENGTH, 0);
+        let put = || Request::new(Method::PUT, &upload).header(CONTENT_TYPE, BINARY).header(CONTENT_LENGTH, 0);
         self.call(put).await.map(drop)
     }
 
     /// Uploads a manifest under a tag or digest. Its blobs must already be uploaded.
     pub async fn push_manifest(&self, reference: &str, media_type: &str, text: &[u8]) -> Result<(), RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
-        let put = || self.client.put(&url).header(CONTENT_TYPE, media_type).body(text.to_vec());
+        let put = || Request::new(Method::PUT, &url).header(CONTENT_TYPE, media_type).body(full(text.to_vec().into()));
         self.call(put).await.map(drop)
     }
 
@@ -271,15 +261,17 @@ impl Repository {
         url.origin() == self.base.origin()
     }
 
-    fn url(&self, path: &str) -> String {
-        format!("{}/{}/{path}", self.base, self.repository)
+    fn url(&self, path: &str) -> Url {
+        let mut url = self.base.clone();
+        url.set_path(&format!("/v2/{}/{path}", self.repository));
+        url
     }
 
     /// Sends a request and follows redirects to permitted addresses. All requests go through here. Each origin gets
     /// only its own entry of `authorizations`.
     async fn send(
         &self,
-        build: &impl Fn() -> RequestBuilder,
+        build: &impl Fn() -> Request,
         authorizations: &Authorizations,
     ) -> Result<Response, RegistryError> {
         let forbidden = |url: &Url, reason| {
@@ -289,35 +281,36 @@ impl Repository {
             )
         };
 
-        let mut request = build().build()?;
+        let mut request = build();
         for _ in 0..=REDIRECTS_MAX {
-            if let Some(reason) = self.address_policy.block_reason(request.url()) {
-                return Err(forbidden(request.url(), reason));
+            if let Some(reason) = self.address_policy.block_reason(&request.url) {
+                return Err(forbidden(&request.url, reason));
             }
-            if let Some(authorization) = authorizations.get(&origin(request.url())) {
-                request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+            let authorization = authorizations.get(&origin(&request.url));
+            if let Some(authorization) = authorization {
+                request = request.authorize(authorization);
             }
 
             // A form carries a refresh token, which a redirect must not pass on.
-            let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == FORM);
-            let has_secret = is_form || request.headers().contains_key(AUTHORIZATION);
-            let is_downgrade = self.base.scheme() == "https" && request.url().scheme() == "http";
+            let is_form = request.has_header(CONTENT_TYPE, FORM);
+            let has_secret = is_form || authorization.is_some();
+            let is_downgrade = self.base.scheme() == "https" && request.url.scheme() == "http";
             if has_secret && is_downgrade {
-                return Err(forbidden(request.url(), "the password would be sent without TLS"));
+                return Err(forbidden(&request.url, "the password would be sent without TLS"));
             }
 
-            let response = unless_stalled(self.client.execute(request), &self.progress).await??;
+            let response = unless_stalled(request.send(&self.client), &self.progress).await??;
             if is_form || !response.status().is_redirection() || !response.headers().contains_key(LOCATION) {
                 return Ok(response);
             }
-            request = build().build()?;
-            *request.url_mut() = location(&response)?;
+            request = build();
+            request.url = location(&response)?;
         }
-        Err(forbidden(request.url(), "too many redirects"))
+        Err(forbidden(&request.url, "too many redirects"))
     }
 
     /// Sends an authenticated request, renewing an expired token and retrying when rate-limited.
-    async fn call(&self, build: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
+    async fn call(&self, build: impl Fn() -> Request) -> Result<Response, RegistryError> {
         let mut challengers = Vec::new();
         let mut retries = 0;
 
@@ -407,8 +400,8 @@ impl Repository {
         let build = || {
             let form = || url.query().unwrap_or_default().to_owned();
             let request = match refresh_token {
-                Some(_) => self.client.post(realm.clone()).header(CONTENT_TYPE, FORM).body(form()),
-                None => self.client.get(url.clone()),
+                Some(_) => Request::new(Method::POST, &realm).header(CONTENT_TYPE, FORM).body(full(form().into())),
+                None => Request::new(Method::GET, &url),
             };
             request.timeout(BODY_TIMEOUT)
         };
@@ -438,7 +431,7 @@ fn origin(url: &Url) -> String {
 }
 
 /// Waits for a response for as long as the request's body makes progress.
-async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify) -> Result<T, RegistryError> {
+pub async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify) -> Result<T, RegistryError> {
     let stalled = async { while tokio::time::timeout(STALL_TIMEOUT, progress.notified()).await.is_ok() {} };
     tokio::select! {
         response = response => Ok(response),

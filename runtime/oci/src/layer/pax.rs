@@ -2,7 +2,6 @@
 //!
 //! The tar library splits records at line feeds, which names and binary attribute values may contain.
 
-use nix::sys::time::TimeSpec;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -42,11 +41,12 @@ impl PaxFields {
         self.get(key).map(decimal).transpose()
     }
 
-    pub fn mtime(&self) -> Option<TimeSpec> {
+    /// Seconds and nanoseconds.
+    pub fn mtime(&self) -> Option<(i64, u32)> {
         let text = str::from_utf8(self.get("mtime")?).ok()?;
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let nanoseconds: u32 = format!("{fraction:0<9.9}").parse().ok()?;
-        Some(TimeSpec::new(seconds.parse().ok()?, nanoseconds.into()))
+        Some((seconds.parse().ok()?, nanoseconds))
     }
 
     /// The extended attributes.

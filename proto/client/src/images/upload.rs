@@ -1,0 +1,156 @@
+//! Uploads images to the cluster. Only the blobs that it lacks are sent, and the names change last.
+
+use super::catalog::record_of;
+use super::chunks::{self, MAX_CHUNKS_IN_FLIGHT};
+use super::session::Session;
+use crate::api::Api;
+use crate::error::{Error, Result};
+use crate::grpc;
+use anyhow::{Context as _, ensure};
+use futures_util::StreamExt as _;
+use skiff_oci::archive::{self, ImageArchive, NamedManifest};
+use skiff_oci::blobs::{Blobs, OnBytes};
+use skiff_oci::{Digest, manifest};
+use skiff_routes::images::{self, ImageRecord, Naming, Offer, Plan};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use tempfile::TempDir;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// An upload continues after a broken connection, or after it took so long that the server dropped its first blobs.
+const ATTEMPTS_MAX: usize = 3;
+
+impl Api {
+    /// Uploads an image archive (`docker save` or OCI). Returns one record per image name, at least one.
+    pub async fn put_image(&self, archive: &Path) -> anyhow::Result<Vec<ImageRecord>> {
+        self.put_image_with_progress(archive, Arc::new(|_| {})).await
+    }
+
+    pub async fn put_image_with_progress(&self, archive: &Path, on_bytes: OnBytes) -> anyhow::Result<Vec<ImageRecord>> {
+        let path = archive.to_owned();
+        let (archive, _scratch) = tokio::task::spawn_blocking(move || read_archive(&path)).await??;
+
+        let archive = Arc::new(archive);
+        self.upload_images(archive.clone(), &archive.images, on_bytes).await
+    }
+
+    /// Uploads manifests under their names. Returns one record per name, at least one.
+    pub async fn upload_images(
+        &self,
+        blobs: Arc<dyn Blobs>,
+        images: &[NamedManifest],
+        on_bytes: OnBytes,
+    ) -> anyhow::Result<Vec<ImageRecord>> {
+        let upload = Upload::new(blobs, images, on_bytes)?;
+        ensure!(!upload.images.is_empty(), "the archive names no image; give it a tag when you save it");
+
+        let mut attempts = 1;
+        let response = loop {
+            match upload.send(&mut Session::open(self).await?).await {
+                Err(error @ (Error::Unreachable(_) | Error::Conflict(_))) if attempts < ATTEMPTS_MAX => {
+                    tracing::debug!("continuing the upload after an error: {error:#}");
+                    attempts += 1;
+                }
+                response => break response,
+            }
+        };
+
+        match self.if_images_supported(response)? {
+            Some(records) => Ok(records),
+            None => upload.send_by_grpc(self).await,
+        }
+    }
+}
+
+/// Blobs are sent in any order and perhaps twice, so those of a pipe or a compressed file go to a directory first.
+fn read_archive(path: &Path) -> anyhow::Result<(ImageArchive, Option<TempDir>)> {
+    let mut file = File::open(path).with_context(|| format!("opening the archive {}", path.display()))?;
+    let reading = || format!("reading the archive {}", path.display());
+    if let Some(archive) = ImageArchive::in_place(&file, path).with_context(reading)? {
+        return Ok((archive, None));
+    }
+
+    let scratch = super::download::scratch_dir()?;
+    let archive = ImageArchive::extract(&mut file, scratch.path(), &|_| false).with_context(reading)?;
+    Ok((archive, Some(scratch)))
+}
+
+struct Upload {
+    blobs: Arc<dyn Blobs>,
+    images: Vec<NamedImage>,
+    on_bytes: OnBytes,
+}
+
+struct NamedImage {
+    reference: String,
+    manifest: Digest,
+    closure: BTreeSet<Digest>,
+}
+
+impl Upload {
+    fn new(blobs: Arc<dyn Blobs>, manifests: &[NamedManifest], on_bytes: OnBytes) -> skiff_oci::Result<Upload> {
+        let mut images = Vec::new();
+        for (manifest, names) in manifests {
+            for name in names {
+                let closure = manifest::closure(&*blobs, manifest)?;
+                images.push(NamedImage { reference: name.to_string(), manifest: manifest.clone(), closure });
+            }
+        }
+        Ok(Upload { blobs, images, on_bytes })
+    }
+
+    async fn send(&self, session: &mut Session<'_>) -> Result<Vec<ImageRecord>> {
+        // Every name is authorized before the first blob is sent.
+        let mut plans = Vec::new();
+        let mut names = Vec::new();
+        for NamedImage { reference, manifest, closure } in &self.images {
+            let sizes = closure
+                .iter()
+                .map(|digest| (digest.to_string(), self.blobs.blob(digest).map_or(0, |blob| blob.bytes())));
+            let offer = Offer { reference: reference.clone(), blobs: sizes.collect() };
+            plans.push(session.request(&images::PLAN, &offer).await?);
+            names.push(Naming { reference: offer.reference, manifest: manifest.to_string() });
+        }
+
+        let mut sent_to: BTreeMap<&Digest, &str> = BTreeMap::new();
+        for (image, Plan { repository, missing }) in self.images.iter().zip(&plans) {
+            // The server must not choose among the other blobs of this machine.
+            for digest in &image.closure {
+                if !missing.iter().any(|missing| missing == digest.as_str()) {
+                    continue;
+                }
+                if let Some(earlier) = sent_to.insert(digest, repository)
+                    && (earlier == repository || session.mount(repository, digest.as_str(), earlier).await?)
+                {
+                    continue;
+                }
+
+                let blob = self.blobs.blob(digest).map_err(|_| manifest::incomplete(&image.manifest, digest));
+                let blob = blob.map_err(|error| Error::Malformed(error.into()))?;
+                session.upload(repository, digest.as_str(), &blob, self.on_bytes.clone()).await?;
+            }
+        }
+
+        session.request(&images::PUBLISH, &names).await
+    }
+
+    async fn send_by_grpc(self, api: &Api) -> anyhow::Result<Vec<ImageRecord>> {
+        let Upload { blobs, images, on_bytes } = self;
+        let (sender, receiver) = tokio::sync::mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
+        let writer = tokio::task::spawn_blocking(move || {
+            let referenced: BTreeSet<_> = images.iter().flat_map(|image| image.closure.clone()).collect();
+            let included: Vec<_> = referenced.into_iter().filter(|digest| blobs.blob(digest).is_ok()).collect();
+            let index: Vec<_> = images.into_iter().map(|image| (image.manifest, vec![image.reference])).collect();
+            archive::write(&*blobs, &index, &included, &mut chunks::writer(sender))
+        });
+
+        let stream = ReceiverStream::new(receiver).inspect(move |chunk| on_bytes(chunk.data.len() as u64)).boxed();
+        let response = grpc::client(api.grpc()?).put_image(stream).await;
+        let list = response.map_err(|status| api.explain_older(&status))?.into_inner();
+
+        writer.await??;
+        Ok(list.images.into_iter().map(record_of).collect())
+    }
+}
