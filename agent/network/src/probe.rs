@@ -9,8 +9,8 @@ use crate::peers::{PeerPath, UDP_PORT};
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, setsockopt, socket, sockopt,
 };
-use serde::{Deserialize, Serialize};
 use skiff_netlink::Cidr;
+use skiff_routes::checkup::ProbeResult;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -40,19 +40,6 @@ pub(crate) struct PathProbe {
     pub mtu: u32,
     /// The MTU of the path's device.
     pub mtu_max: u32,
-}
-
-/// The result of probing one path.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ProbeResult {
-    pub node: String,
-    /// The peer's pod CIDR.
-    pub pods: String,
-    /// The failure, its likely cause and the fix. `None` if all probes pass.
-    pub fault: Option<String>,
-    /// The peer's pod address responded to nothing. Older agents do not say.
-    #[serde(default)]
-    pub is_silent: bool,
 }
 
 /// The probes that got a response.

@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::Family;
 use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_per_port, fits};
+use skiff_types::keys::LOOPBACK_CONDITION;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,10 +24,6 @@ const AFFINITY_SETS_MAX: usize = 256;
 /// A Service or an EndpointSlice with one of these labels gets no rules. Source: Kubernetes documentation, "Well-Known
 /// Labels".
 const NOT_PROXIED: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
-
-/// The Service condition whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback. It is in
-/// the status, which tenants cannot write.
-pub const LOOPBACK_CONDITION: &str = "skiff.dev/Loopback";
 
 /// Identifies one port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

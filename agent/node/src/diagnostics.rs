@@ -1,31 +1,16 @@
 //! Node diagnostics for `skiff doctor` (`nodes/NAME/proxy/checkup`): host checks and probes of the paths to other
 //! nodes.
 
-pub mod probe_pods;
+mod probe_pods;
 
 use crate::context::Agent;
 use crate::network::dns::NodeDns;
 use crate::network::placement;
 use axum::{Json, Router, routing::get};
-use serde::{Deserialize, Serialize};
-use skiff_health::placement::Placement;
 use skiff_network::Network;
-use skiff_network::probe::ProbeResult;
+use skiff_routes::checkup::NodeDiagnostics;
 use std::path::Path;
 use std::sync::Arc;
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct NodeDiagnostics {
-    pub passages: Vec<ProbeResult>,
-    /// Problems of the node itself, each with a suggested fix.
-    pub faults: Vec<String>,
-    /// The node's clock at response time, in Unix milliseconds.
-    pub now_ms: i64,
-    /// `None` from an older agent.
-    #[serde(default)]
-    pub placement: Option<Placement>,
-}
 
 /// Host readings from the kernel. Pairs are (used, total).
 #[derive(Default)]

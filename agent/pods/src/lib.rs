@@ -101,12 +101,10 @@ pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
-pub use streams::built_in::{BuiltIn, Usage};
 pub use streams::directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use streams::logs::{LogRange, stream as read_log};
-pub use streams::processes::Process;
 pub use streams::relay::{ExecStream, Output};
-pub use streams::{ExecRequest, LogRequest, StreamError};
+pub use streams::{ExecRequest, LogRequest};
 pub use traits::{
     EnsuredImage, HostPort, ImageError, ImageSource, NodeError, NodeSource, PodIdentity, PodNetwork, PullPolicy,
     RuntimeClasses, TokenRequest, TokenSource,

@@ -1,9 +1,9 @@
 //! The schedule of one receiver's requests: what goes next, and when a failed request is retried.
 
-use crate::format::{Format, Rejection};
-use crate::ledger::{Failure, Ledger};
-use crate::message::Message;
+use crate::format::Rejection;
+use crate::ledger::Ledger;
 use jiff::Timestamp;
+use skiff_routes::alerts::{Failure, Format, Message};
 use std::time::Duration;
 
 /// Slack accepts one message a second.

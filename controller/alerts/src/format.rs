@@ -1,11 +1,10 @@
 //! Each receiver's protocol: how its URL looks, what a request holds, and which responses mean success.
 
-use crate::message::{Message, Status};
 use crate::text;
 use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
 use skiff_health::Severity;
 use skiff_json::{Value, json};
+use skiff_routes::alerts::{Format, Message, Status};
 use std::time::Duration;
 
 const ALERTMANAGER_PATH: &str = "/api/v2/alerts";
@@ -13,19 +12,6 @@ const ALERTMANAGER_PORT: u16 = 9093;
 /// Longer than Alertmanager's default `group_wait`, so that it forwards the test.
 const TEST_ALERT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
 const DISCORD_SUPPRESS_EMBEDS: u32 = 1 << 2;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Format {
-    /// Slack's incoming webhooks, and those of Mattermost and Rocket.Chat.
-    Slack,
-    Discord,
-    Ntfy,
-    Alertmanager,
-    Json,
-    /// A periodic GET without any message.
-    Heartbeat,
-}
 
 /// An HTTP request without its URL. It is a POST if it has a body, and otherwise a GET.
 #[derive(Debug, Default, PartialEq)]
@@ -68,23 +54,26 @@ impl Rejection {
     }
 }
 
-impl Format {
-    pub const ALL: [Format; 6] =
-        [Format::Slack, Format::Discord, Format::Ntfy, Format::Alertmanager, Format::Json, Format::Heartbeat];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Format::Slack => "slack",
-            Format::Discord => "discord",
-            Format::Ntfy => "ntfy",
-            Format::Alertmanager => "alertmanager",
-            Format::Json => "json",
-            Format::Heartbeat => "heartbeat",
-        }
-    }
-
+/// The protocol of a receiver's [`Format`].
+pub trait Protocol {
     /// The format that a URL's parts suggest, and plain JSON if they suggest none.
-    pub fn detect(host: &str, port: Option<u16>, path: &str) -> Format {
+    fn detect(host: &str, port: Option<u16>, path: &str) -> Format;
+
+    /// The path to request, for that of the configured URL.
+    fn path(self, path: &str) -> String;
+
+    /// A parameter to set in the URL's query. Without `wait`, Discord reports success for a message that it drops.
+    fn parameter(self) -> Option<(&'static str, &'static str)>;
+
+    /// Only Alertmanager takes more than one message. `cluster` is the cluster's ID.
+    fn request(self, messages: &[Message], cluster: &str, now: Timestamp) -> Request;
+
+    /// Interprets a response. `retry_after` is that of its header, and `url` only serves to keep it out of the error.
+    fn check(self, code: u16, retry_after: Option<Duration>, body: &str, url: &str) -> Result<(), Rejection>;
+}
+
+impl Protocol for Format {
+    fn detect(host: &str, port: Option<u16>, path: &str) -> Format {
         let is_under =
             |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
         let segments: Vec<_> = path.split('/').filter(|segment| !segment.is_empty()).collect();
@@ -107,8 +96,7 @@ impl Format {
         }
     }
 
-    /// The path to request, for that of the configured URL.
-    pub fn path(self, path: &str) -> String {
+    fn path(self, path: &str) -> String {
         let base = path.trim_end_matches('/');
         match self {
             Format::Alertmanager => format!("{}{ALERTMANAGER_PATH}", base.trim_end_matches(ALERTMANAGER_PATH)),
@@ -116,13 +104,11 @@ impl Format {
         }
     }
 
-    /// A parameter to set in the URL's query. Without `wait`, Discord reports success for a message that it drops.
-    pub fn parameter(self) -> Option<(&'static str, &'static str)> {
+    fn parameter(self) -> Option<(&'static str, &'static str)> {
         (self == Format::Discord).then_some(("wait", "true"))
     }
 
-    /// Only Alertmanager takes more than one message. `cluster` is the cluster's ID.
-    pub fn request(self, messages: &[Message], cluster: &str, now: Timestamp) -> Request {
+    fn request(self, messages: &[Message], cluster: &str, now: Timestamp) -> Request {
         let Some(message) = messages.first() else { return Request::default() };
 
         let document = match self {
@@ -148,8 +134,7 @@ impl Format {
         Request { headers: vec![("content-type", "application/json".into())], body: Some(document.to_string()) }
     }
 
-    /// Interprets a response. `retry_after` is that of its header, and `url` only serves to keep it out of the error.
-    pub fn check(self, code: u16, retry_after: Option<Duration>, body: &str, url: &str) -> Result<(), Rejection> {
+    fn check(self, code: u16, retry_after: Option<Duration>, body: &str, url: &str) -> Result<(), Rejection> {
         let body = body.trim();
         let document: Value = skiff_json::from_str(body).unwrap_or_default();
 

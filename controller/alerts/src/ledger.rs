@@ -4,11 +4,11 @@
 //! may lack a quorum or a working disk. [`Ledger::rebase`] merges that copy with the stored one, before each write and
 //! after each change by another server.
 
-use crate::message::{Message, Status};
 use crate::topic::{self, Topic};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
+use skiff_routes::alerts::{Failure, Message, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Beyond this, an outage of a receiver loses messages: the oldest about a tenant first.
@@ -31,13 +31,6 @@ pub struct Ledger {
     pub(crate) endings: BTreeMap<String, Ending>,
     /// When each rate limit has its full burst again.
     pub(crate) limits: BTreeMap<String, Timestamp>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Failure {
-    pub since: Timestamp,
-    pub server: String,
-    pub error: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -5,17 +5,15 @@
 //!            (incidents)  (stored)  (per receiver)
 //! ```
 //!
-//! [`RoleClock`] and [`Claim`] select the server that does this.
+//! [`RoleClock`] and [`skiff_routes::alerts::Claim`] select the server that does this.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-pub mod admin;
 mod delivery;
 mod format;
 mod hold;
 mod ledger;
 mod limit;
-mod message;
 mod opening;
 mod role;
 mod text;
@@ -23,8 +21,7 @@ mod topic;
 mod tracker;
 
 pub use delivery::{Batch, Delivery, Sender};
-pub use format::{Format, Rejection, Request};
-pub use ledger::{Failure, Ledger};
-pub use message::{Message, Status};
-pub use role::{Claim, Role, RoleClock};
+pub use format::{Protocol, Rejection, Request};
+pub use ledger::Ledger;
+pub use role::{Role, RoleClock};
 pub use tracker::Tracker;

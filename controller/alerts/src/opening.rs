@@ -4,10 +4,10 @@
 use crate::hold::Ages;
 use crate::ledger::{Incident, Ledger};
 use crate::limit::{self, TENANTS};
-use crate::message::{Message, Status};
 use crate::topic::{self, Fault};
 use jiff::SignedDuration;
 use skiff_health::{Report, Severity, Subject};
+use skiff_routes::alerts::{Message, Status};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

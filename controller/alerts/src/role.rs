@@ -3,7 +3,7 @@
 //! The leader does, and records its term in the ledger. Without a quorum, or under a leader of an older release, the
 //! servers query each other and one stands in. Servers that cannot reach each other both send.
 
-use serde::{Deserialize, Serialize};
+use skiff_routes::alerts::Claim;
 use std::time::Duration;
 
 /// The time for a stand-in to store what it has sent, before the leader decides again.
@@ -12,33 +12,6 @@ const QUORUM_SETTLED: Duration = Duration::from_secs(8);
 const QUORUM_LOST: Duration = Duration::from_secs(28);
 /// The time for a new leader to record its term.
 const LEADER_SILENT: Duration = Duration::from_secs(15);
-
-/// What a server reports to one that would stand in.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Claim {
-    pub server: String,
-    /// It has the receivers and a fresh list of problems.
-    pub is_able: bool,
-    pub is_leader: bool,
-    pub has_quorum: bool,
-    /// Its last attempt failed for some receiver.
-    pub is_failing: bool,
-}
-
-impl Claim {
-    /// Whether this server stands in, given the claims of the others that responded.
-    pub fn wins(&self, others: &[Claim]) -> bool {
-        let takes_precedence = |other: &Claim| match (self.has_quorum, other.has_quorum) {
-            (true, false) => false,
-            (false, true) => true,
-            (true, true) => other.is_leader || other.server < self.server,
-            // Whatever ended the quorum may have cut that server off from the receivers too.
-            (false, false) => other.server < self.server && !other.is_failing,
-        };
-        !others.iter().any(|other| other.is_able && takes_precedence(other))
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {

@@ -4,8 +4,8 @@
 //! always renders Markdown, and all clients link bare host names. So the characters that carry a meaning are replaced,
 //! visibly, as in `shop(.)example(.)com`.
 
-use crate::message::{Message, Status, truncated};
 use skiff_health::{Kind, Problem, Severity};
+use skiff_routes::alerts::{Message, Status, truncated};
 use std::collections::BTreeSet;
 
 /// Discord takes 2,000 characters, ntfy 4,096 bytes, and Slack splits a text at about 4,000 characters.

@@ -2,10 +2,10 @@
 
 use crate::hold::Ages;
 use crate::ledger::{Ending, Incident, Ledger};
-use crate::message::{Message, Status};
 use crate::opening::{self, MEMBERS_MAX, RECURRENCE_WINDOW, STORM_CAUSES};
 use crate::topic::{self, Fault, Topic, Unsettled};
 use skiff_health::{Report, Severity};
+use skiff_routes::alerts::{Message, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -62,8 +62,6 @@ pub use config::service_cidr::ServiceCidr;
 pub use config::verb_labels::VerbLabels;
 pub use config::{CertificateCheck, Config, ExtraMetrics, HeartbeatSource, SkiffPaths, UsageSource};
 pub use handlers::endpoints::version;
-pub use handlers::subresources::eviction_guard::DRAIN_GUARD;
-pub use handlers::subresources::eviction_move::REPLACEMENT_PENDING;
 pub use handlers::watch::WatchStream;
 pub use protocol::connection_limiter::PeerSource;
 pub use protocol::memory_budget::Account;

@@ -1,14 +1,12 @@
 //! Names what a backup or a schedule does not cover, each time with the way to cover it.
 
-use crate::{ClusterStatus, Contents, DataItem, Scope, Summary, Volume, VolumeCopy};
+use crate::{Contents, Summary, Volume, VolumeCopy};
 use skiff_folders::NO_BACKUP;
+use skiff_routes::backup::{ClusterStatus, DataItem, REPLACE_NODE, Scope};
 
 const NAMES_MAX: usize = 5;
 const ADD_VOLUMES: &str = "run `skiff install server --backup-incremental` on one server";
 const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --backup-s3 URL --backup-recipient KEY`";
-/// The next step for a folder whose Node is deleted.
-pub const REPLACE_NODE: &str = "join a machine under the node's name and run `skiff backup restore FILE --volume \
-    NAMESPACE:PATH`, or remove the mount from its services";
 
 /// The first few names, on one line.
 fn enumerate(names: impl Iterator<Item = String>) -> Option<String> {
@@ -63,59 +61,53 @@ pub fn same_machine_gap(machine: &str) -> String {
     format!("the loss of the machine {machine}, which has the only copy; keep one elsewhere, or {ADD_BUCKET}")
 }
 
-impl Scope {
-    /// What one server's schedule lacks, whatever the cluster holds.
-    pub fn gaps(&self, server: &str) -> Vec<String> {
-        if self.interval_seconds == 0 {
-            return vec!["everything, because this server takes no scheduled backups; set --backup-interval".into()];
-        }
-
-        let mut gaps = Vec::new();
-        if !self.has_volumes {
-            gaps.push(format!("the data in volumes and Compose folders; {ADD_VOLUMES}"));
-        }
-        if !self.has_images {
-            gaps.push("the registry's images; remove --backup-no-images".into());
-        }
-        gaps.push(unsupported("CSI and NFS volumes, and hostPath outside Compose".into()));
-        gaps.extend((!self.is_remote).then(|| same_machine_gap(server)));
-        gaps
+/// What one server's schedule lacks, whatever the cluster holds.
+pub fn scope_gaps(scope: Scope, server: &str) -> Vec<String> {
+    if scope.interval_seconds == 0 {
+        return vec!["everything, because this server takes no scheduled backups; set --backup-interval".into()];
     }
+
+    let mut gaps = Vec::new();
+    if !scope.has_volumes {
+        gaps.push(format!("the data in volumes and Compose folders; {ADD_VOLUMES}"));
+    }
+    if !scope.has_images {
+        gaps.push("the registry's images; remove --backup-no-images".into());
+    }
+    gaps.push(unsupported("CSI and NFS volumes, and hostPath outside Compose".into()));
+    gaps.extend((!scope.is_remote).then(|| same_machine_gap(server)));
+    gaps
 }
 
-impl ClusterStatus {
-    /// What the servers' schedules lack of the data that the cluster has now.
-    pub fn gaps(&self) -> Vec<String> {
-        let scheduled: Vec<_> = self.servers.iter().filter_map(|server| Some((server, server.schedule()?))).collect();
-        let names = |is_named: fn(&DataItem) -> bool| {
-            enumerate(self.data.iter().filter(|item| is_named(item)).map(ToString::to_string))
-        };
-        let mut gaps = Vec::new();
+/// What the servers' schedules lack of the data that the cluster has now.
+pub fn schedule_gaps(status: &ClusterStatus) -> Vec<String> {
+    let scheduled: Vec<_> = status.servers.iter().filter_map(|server| Some((server, server.schedule()?))).collect();
+    let names = |is_named: fn(&DataItem) -> bool| {
+        enumerate(status.data.iter().filter(|item| is_named(item)).map(ToString::to_string))
+    };
+    let mut gaps = Vec::new();
 
-        if !self.servers.iter().any(|server| server.is_scheduled()) {
-            gaps.push("later changes, because no server takes scheduled backups; set --backup-interval".into());
-        }
-        if !scheduled.iter().any(|(_, scope)| scope.has_volumes) {
-            let left_out = names(|item| !item.is_excluded && item.unsupported.is_none() && !item.is_node_deleted);
-            gaps.extend(
-                left_out.map(|names| format!("the data in volumes and Compose folders ({names}); {ADD_VOLUMES}")),
-            );
-        }
-        let stranded = names(|item| !item.is_excluded && item.is_node_deleted);
-        gaps.extend(stranded.map(|names| format!("{names}, whose Node is deleted; {REPLACE_NODE}")));
-        gaps.extend(names(|item| item.is_excluded).map(excluded));
-        gaps.extend(names(|item| !item.is_excluded && item.unsupported.is_some()).map(unsupported));
-
-        if !scheduled.is_empty() && !scheduled.iter().any(|(_, scope)| scope.has_images) {
-            gaps.push("the registry's images; remove --backup-no-images".into());
-        }
-        let has_volumes = scheduled.iter().any(|(_, scope)| scope.has_volumes);
-        let complete: Vec<_> = scheduled.iter().filter(|(_, scope)| scope.has_volumes == has_volumes).collect();
-        if let [(server, scope)] = complete[..] {
-            gaps.extend((!scope.is_remote).then(|| same_machine_gap(&server.server)));
-        }
-        gaps
+    if !status.servers.iter().any(|server| server.is_scheduled()) {
+        gaps.push("later changes, because no server takes scheduled backups; set --backup-interval".into());
     }
+    if !scheduled.iter().any(|(_, scope)| scope.has_volumes) {
+        let left_out = names(|item| !item.is_excluded && item.unsupported.is_none() && !item.is_node_deleted);
+        gaps.extend(left_out.map(|names| format!("the data in volumes and Compose folders ({names}); {ADD_VOLUMES}")));
+    }
+    let stranded = names(|item| !item.is_excluded && item.is_node_deleted);
+    gaps.extend(stranded.map(|names| format!("{names}, whose Node is deleted; {REPLACE_NODE}")));
+    gaps.extend(names(|item| item.is_excluded).map(excluded));
+    gaps.extend(names(|item| !item.is_excluded && item.unsupported.is_some()).map(unsupported));
+
+    if !scheduled.is_empty() && !scheduled.iter().any(|(_, scope)| scope.has_images) {
+        gaps.push("the registry's images; remove --backup-no-images".into());
+    }
+    let has_volumes = scheduled.iter().any(|(_, scope)| scope.has_volumes);
+    let complete: Vec<_> = scheduled.iter().filter(|(_, scope)| scope.has_volumes == has_volumes).collect();
+    if let [(server, scope)] = complete[..] {
+        gaps.extend((!scope.is_remote).then(|| same_machine_gap(&server.server)));
+    }
+    gaps
 }
 
 #[cfg(test)]

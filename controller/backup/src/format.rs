@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_folders::Folder;
+use skiff_routes::backup::Contents;
 use std::collections::BTreeMap;
 
 /// The newest version of the archive's layout. A reader rejects a higher one.
@@ -16,14 +17,6 @@ pub const SERVER_FILES: &str = "server";
 pub const BLOBS: &str = "images/blobs/sha256";
 /// The folder with the password of each repository, at the repository's path.
 pub const PASSWORDS: &str = "passwords";
-
-/// The optional parts of a backup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Contents {
-    pub images: bool,
-    pub volumes: bool,
-}
 
 /// The first entry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

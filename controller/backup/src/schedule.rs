@@ -1,7 +1,8 @@
 //! The settings of scheduled backups, and when the next one is due.
 
-use crate::{Bucket, Contents, DiskThreshold, Recipient, Scope};
+use crate::{Bucket, Contents, DiskThreshold, Recipient};
 use jiff::{SignedDuration, Timestamp};
+use skiff_routes::backup::Scope;
 use std::path::PathBuf;
 
 /// The longest time from a new server's start to its first backup.

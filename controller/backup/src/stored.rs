@@ -1,37 +1,20 @@
 //! Backups in a folder or a bucket: their names, their order, and atomic creation of files.
 
+use crate::disk::{drop_cache, start_writeback};
 use crate::read_back::digest_of;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_routes::backup::Stored;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 const EXTENSION: &str = ".tar.gz";
 const ENCRYPTED: &str = ".age";
-
-/// A backup file or object.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Stored {
-    /// A path, or an `s3://` URL.
-    pub location: String,
-    /// The server that has the file. `None` in a bucket, or in a folder that was listed directly.
-    pub server: Option<String>,
-    pub bytes: u64,
-    pub modified: Timestamp,
-}
-
-impl Stored {
-    pub fn name(&self) -> &str {
-        self.location.rsplit('/').next().unwrap_or_default()
-    }
-}
 
 /// The backups that one server of one cluster takes for one reason. Retention never touches another series, so a new
 /// or restored cluster cannot expire the backups of its predecessor.
@@ -91,19 +74,6 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
     Ok(entries.flatten().filter_map(stored).collect())
 }
 
-/// Whether a folder, or the nearest one above it that exists, is on NFS, SMB or CephFS.
-pub fn is_on_file_server(dir: &Path) -> bool {
-    // Source: statfs(2).
-    const MAGIC_NUMBERS: [u32; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
-    let filesystem = dir.ancestors().find_map(|dir| nix::sys::statfs::statfs(dir).ok());
-    filesystem.is_some_and(|filesystem| MAGIC_NUMBERS.contains(&(filesystem.filesystem_type().0 as u32)))
-}
-
-/// Makes the next read of a synced file come from its disk.
-pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
-    Ok(nix::fcntl::posix_fadvise(file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
-}
-
 /// A private file that gets its name only when it is complete and synced.
 pub struct NewFile {
     file: File,
@@ -156,8 +126,7 @@ impl NewFile {
 impl Write for &NewFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = (&self.file).write(&bytes[..bytes.len().min(NewFile::WRITE_BYTES)])?;
-        // SAFETY: it takes no pointers, and the descriptor is open.
-        unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+        start_writeback(&self.file);
         Ok(written)
     }
 

@@ -4,8 +4,8 @@
 //! which a cluster was off raises no problem.
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_backup::{ClusterStatus, DataItem, Failure, GoodCopy, IMAGES, OBJECTS, REPLACE_NODE, ServerStatus};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
+use skiff_routes::backup::{ClusterStatus, DataItem, Failure, GoodCopy, IMAGES, OBJECTS, REPLACE_NODE, ServerStatus};
 
 /// New data that no schedule covers needs a person only after this time.
 const NEW_FOR: SignedDuration = SignedDuration::from_hours(1);
@@ -272,7 +272,8 @@ impl Data<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_backup::{Loss, Scope, Stored};
+    use skiff_routes::backup::Stored;
+    use skiff_routes::backup::{Loss, Scope};
 
     fn hours_ago(hours: i64) -> Timestamp {
         Timestamp::from_second((1000 - hours) * 3600).unwrap()

@@ -3,8 +3,8 @@
 use crate::findings::Findings;
 use crate::observations::Observations;
 use jiff::Timestamp;
-use skiff_client::addresses::VirtualIpStatus;
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
+use skiff_routes::addresses::VirtualIpStatus;
 
 pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
     let of_address = seen.virtual_ip.as_ref().and_then(|status| virtual_ip(status, seen.servers.len(), seen.now));

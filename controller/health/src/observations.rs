@@ -1,10 +1,10 @@
 //! The input of the evaluation: everything that one server knows about the cluster at one moment.
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_backup::ClusterStatus;
-use skiff_client::addresses::VirtualIpStatus;
 use skiff_health::observed::{NodeHealth, ServerHealth};
 use skiff_reconcile::sites::Site;
+use skiff_routes::addresses::VirtualIpStatus;
+use skiff_routes::backup::ClusterStatus;
 use skiff_view::{Key, Pod, View};
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -678,9 +678,12 @@ fn a_worker_may_finish_and_start_again() {
 fn failing_backups_of_several_servers_are_one_incident() {
     let fail = |world: &mut World| {
         for (server, since) in [("s1", NOW), ("s3", YESTERDAY)] {
-            let failure = skiff_backup::Failure::after(None, since.parse().unwrap(), "access denied".into());
-            let status =
-                skiff_backup::ServerStatus { server: server.into(), failure: Some(failure), ..Default::default() };
+            let failure = skiff_routes::backup::Failure::after(None, since.parse().unwrap(), "access denied".into());
+            let status = skiff_routes::backup::ServerStatus {
+                server: server.into(),
+                failure: Some(failure),
+                ..Default::default()
+            };
             world.seen.backups.as_mut().unwrap().servers.push(status);
         }
     };

@@ -11,9 +11,9 @@
 //! | Modules | Contents |
 //! |---|---|
 //! | `startup` | The order in which a server starts and stops. `startup/tasks.rs` lists the background tasks |
-//! | `admin` | The routes of the administration API |
+//! | `admin` | The list of Skiff's own routes |
 //! | One for each feature, such as `backup` or `nodes` | Its tasks and request handlers. No two import each other |
-//! | `messaging` | Requests to nodes and other servers, events, and error responses |
+//! | `messaging` | Requests to nodes and other servers, events, and the router |
 //! | `state` | What the tasks and handlers of all features share |
 //! | `config` | The flags, the cluster's address ranges, and the data directory |
 //!
@@ -39,7 +39,7 @@ mod alerts;
 pub mod backup;
 mod config;
 mod credentials;
-pub mod encryption;
+mod encryption;
 mod health;
 mod images;
 mod logs;
@@ -56,13 +56,10 @@ mod state;
 mod storage;
 mod timeline;
 mod virtual_ip;
-pub mod volumes;
+mod volumes;
 
-pub use admin::upgrade;
 pub use config::files::ServerFiles;
 pub use config::options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
-pub use credentials::token_keys;
-pub use images::copies::UNCOPIED_IMAGES;
 pub use membership::embedded_agent::AGENT_EXITED;
 pub use membership::identity;
 pub use membership::join_check::{JoinConflict, check_join};

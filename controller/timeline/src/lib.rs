@@ -9,7 +9,6 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `model` | incidents as stored and served |
 //! | `recorder` | opens, ends and evicts incidents, and batches their writes |
 //! | `tracker` | follows the pods and endpoints of one workload |
 //! | `rollouts` | the rollout state of Deployments, StatefulSets and DaemonSets |
@@ -22,7 +21,6 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-mod model;
 mod recorder;
 mod rollouts;
 #[cfg(test)]
@@ -30,6 +28,5 @@ mod tests;
 mod tracker;
 mod traffic;
 
-pub use model::{Incident, IncidentType, Outcome, PATH, Phase, PodPhases, Rates, Report, Step, Workload};
 pub use recorder::{Election, Observation, Recorder, Write};
-pub use traffic::TrafficSource;
+pub use traffic::{IncidentTraffic, TrafficSource};

@@ -1,11 +1,11 @@
 //! The recorder: opens and ends incidents as the view changes, bounds their number and batches their writes.
 
-use crate::model::{Incident, IncidentType, Outcome, Phase, Step, Workload};
 use crate::rollouts::Rollout;
 use crate::tracker::{Slice, Tracker, workload_of};
-use crate::traffic::TrafficSource;
+use crate::traffic::{IncidentTraffic as _, TrafficSource};
 use skiff_reconcile::Liveness;
 use skiff_reconcile::deploy::cause::is_rollback;
+use skiff_routes::timeline::{Incident, IncidentType, Outcome, Phase, Step, Workload};
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -28,20 +28,18 @@ struct Limits {
     per_source: usize,
 }
 
-impl IncidentType {
-    /// Each type has its own limits, so types never evict each other.
-    fn limits(self) -> Limits {
-        match self {
-            IncidentType::Failover => Limits { total: 100, per_source: 20 },
-            IncidentType::Rollout => Limits { total: 200, per_source: 50 },
-            IncidentType::Leader => Limits { total: 50, per_source: 50 },
-        }
+/// Each type has its own limits, so types never evict each other.
+fn limits(kind: IncidentType) -> Limits {
+    match kind {
+        IncidentType::Failover => Limits { total: 100, per_source: 20 },
+        IncidentType::Rollout => Limits { total: 200, per_source: 50 },
+        IncidentType::Leader | IncidentType::Unknown => Limits { total: 50, per_source: 50 },
     }
+}
 
-    /// The delay of a write, which combines the changes in that time. Those between two ticks are always combined.
-    fn write_delay_ms(self) -> i64 {
-        if self == IncidentType::Rollout { 1000 } else { 0 }
-    }
+/// The delay of a write, which combines the changes in that time. Those between two ticks are always combined.
+fn write_delay_ms(kind: IncidentType) -> i64 {
+    if kind == IncidentType::Rollout { 1000 } else { 0 }
 }
 
 /// The cluster as the leader sees it at one moment.
@@ -228,7 +226,7 @@ impl Recorder {
 
     fn touch(&mut self, id: &str, now_ms: i64) {
         if !self.due.contains_key(id) {
-            let delay_ms = self.incidents.get(id).map_or(0, |incident| incident.r#type.write_delay_ms());
+            let delay_ms = self.incidents.get(id).map_or(0, |incident| write_delay_ms(incident.r#type));
             self.due.insert(id.to_owned(), now_ms + delay_ms);
         }
     }
@@ -239,7 +237,7 @@ impl Recorder {
         incident.id = format!("{now_ms:013}-{}", self.sequence);
         incident.start_ms = incident.phases.first().map_or(incident.detected_ms, |phase| phase.from_ms);
 
-        let limits = incident.r#type.limits();
+        let limits = limits(incident.r#type);
         let same_type: Vec<_> = self.incidents.values().filter(|other| other.r#type == incident.r#type).collect();
         let is_same_source = |other: &&&Incident| {
             other.namespace == incident.namespace && (!other.namespace.is_empty() || other.name == incident.name)

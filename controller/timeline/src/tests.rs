@@ -3,6 +3,7 @@
 use crate::*;
 use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
+use skiff_routes::timeline::*;
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
 

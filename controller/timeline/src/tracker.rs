@@ -1,8 +1,8 @@
 //! Follows the pods and endpoints of one workload during one incident, and records the time of each step.
 
-use crate::model::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
 use serde::Deserialize;
 use skiff_reconcile::NODE_LOST;
+use skiff_routes::timeline::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
 use skiff_view::{Change, Identity, Lease, Pod, Trouble, View};
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -1,6 +1,6 @@
 //! Ingress request and error rates around an incident.
 
-use crate::model::{Incident, IncidentType, Rates};
+use skiff_routes::timeline::{Incident, IncidentType, Rates};
 
 /// The rates cover this much before and after an incident.
 const MARGIN_MS: i64 = 5000;
@@ -21,9 +21,24 @@ pub struct TrafficSource<'a> {
     pub sum: &'a dyn Fn(i64, i64) -> [f64; 2],
 }
 
-impl Incident {
+/// Maintains the rates of an incident.
+pub trait IncidentTraffic {
     /// The end of the time that its rates cover.
-    pub(crate) fn traffic_end_ms(&self) -> i64 {
+    fn traffic_end_ms(&self) -> i64;
+
+    /// The same if its rates are complete, and otherwise 0. Each server has slightly different counts, and a new leader
+    /// must not rewrite them.
+    fn stored_traffic_end_ms(&self) -> i64;
+
+    /// Whether counts that belong to its rates are still to come.
+    fn awaits_traffic(&self, now_ms: i64) -> bool;
+
+    /// Sets its rates, unless there was no traffic or `source` covers less than the present ones.
+    fn update_traffic(&mut self, source: &TrafficSource<'_>, now_ms: i64);
+}
+
+impl IncidentTraffic for Incident {
+    fn traffic_end_ms(&self) -> i64 {
         let mut times: Vec<_> = self.times().collect();
         times.sort_unstable();
         let is_within_gap = |last: i64, next: i64| self.r#type != IncidentType::Failover || next - last <= GAP_MAX_MS;
@@ -31,21 +46,17 @@ impl Incident {
         last.unwrap_or(self.detected_ms).min(self.start_ms + SPAN_MAX_MS) + MARGIN_MS
     }
 
-    /// The same if its rates are complete, and otherwise 0. Each server has slightly different counts, and a new leader
-    /// must not rewrite them.
-    pub(crate) fn stored_traffic_end_ms(&self) -> i64 {
+    fn stored_traffic_end_ms(&self) -> i64 {
         let end_ms = self.traffic_end_ms();
         let is_complete = |rates: &Rates| rates.from_ms + rates.step_ms * (rates.requests.len() as i64 + 1) > end_ms;
         if self.traffic.as_ref().is_some_and(is_complete) { end_ms } else { 0 }
     }
 
-    /// Whether counts that belong to its rates are still to come.
-    pub fn awaits_traffic(&self, now_ms: i64) -> bool {
+    fn awaits_traffic(&self, now_ms: i64) -> bool {
         now_ms < self.traffic_end_ms() + DELAY_MAX_MS
     }
 
-    /// Sets its rates, unless there was no traffic or `source` covers less than the present ones.
-    pub fn update_traffic(&mut self, source: &TrafficSource<'_>, now_ms: i64) {
+    fn update_traffic(&mut self, source: &TrafficSource<'_>, now_ms: i64) {
         let bucket_ms = source.bucket_ms;
         let from_ms = ((self.start_ms - MARGIN_MS).max(source.since_ms) + bucket_ms - 1) / bucket_ms * bucket_ms;
         let span_ms = self.traffic_end_ms().min(now_ms - DELAY_MS) - from_ms;

@@ -4,12 +4,13 @@ use crate::api::Api;
 use crate::connect::BoxError;
 use crate::error::{Error, Result};
 use crate::idle::Sender;
-use crate::response::{check_response, response_bytes};
+use crate::response::{check_response, json_or_text, response_bytes, response_error, response_value};
 use anyhow::Context as _;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Incoming};
-use skiff_json::{Value, json};
+use skiff_json::Value;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{handshake::client::generate_key, protocol::Role};
 
@@ -18,8 +19,8 @@ pub type Socket = WebSocketStream<hyper_util::rt::TokioIo<hyper::upgrade::Upgrad
 
 impl Api {
     /// Opens a persistent connection for sequential requests.
-    pub async fn open_connection(&self) -> anyhow::Result<ApiConnection> {
-        Ok(ApiConnection { api: self.clone(), sender: self.connect().await? })
+    pub async fn open_connection(&self) -> Result<ApiConnection> {
+        Ok(ApiConnection { api: self.clone(), sender: self.sender().await? })
     }
 
     async fn sender(&self) -> Result<Sender> {
@@ -34,7 +35,7 @@ impl Api {
         content_type: &str,
         body: Bytes,
     ) -> Result<http::Response<Incoming>> {
-        let mut request = self.request(method, path, "application/json");
+        let mut request = self.request_builder(method, path, "application/json");
         if !body.is_empty() {
             request = request.header("content-type", content_type);
         }
@@ -51,7 +52,7 @@ impl Api {
         path: &'a str,
         content_type: &'a str,
         body: Bytes,
-    ) -> futures_util::future::BoxFuture<'a, Result<Bytes>> {
+    ) -> BoxFuture<'a, Result<Bytes>> {
         // A boxed future is compiled here, and not again in each crate that awaits it.
         Box::pin(async move {
             let mut reused = self.idle.as_ref().and_then(|idle| idle.take());
@@ -74,8 +75,9 @@ impl Api {
         })
     }
 
-    pub(crate) async fn open_stream(&self, path: &str, accept: &str) -> Result<Incoming> {
-        let request = self.request("GET", path, accept).body(Full::new(Bytes::new()))?;
+    /// Streams a response body of media type `accept`. A failure Status becomes an error.
+    pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming> {
+        let request = self.request_builder("GET", path, accept).body(Full::new(Bytes::new()))?;
         let response = self.sender().await?.send_request(request).await?;
         Ok(check_response(response).await?.into_body())
     }
@@ -87,44 +89,31 @@ impl Api {
         path: &str,
         content_type: &str,
         body: Bytes,
-    ) -> anyhow::Result<http::Response<Incoming>> {
-        let mut request = self.request(method, path, "application/json");
-        if !body.is_empty() {
-            request = request.header("content-type", content_type);
-        }
-        let request = request.body(Full::new(body))?;
-        Ok(self.connect().await?.send_request(request).await?)
+    ) -> Result<http::Response<Incoming>> {
+        self.send_on(&mut self.sender().await?, method, path, content_type, body).await
     }
 
     /// Posts a streamed body and returns the raw response.
-    pub async fn upload<B>(&self, path: &str, body: B) -> anyhow::Result<http::Response<Incoming>>
+    pub async fn upload<B>(&self, path: &str, body: B) -> Result<http::Response<Incoming>>
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let request = self.request("POST", path, "application/json").body(body)?;
-        Ok(self.connect().await?.send_request(request).await?)
-    }
-
-    /// Streams a response body of media type `accept`. A failure Status becomes an error.
-    pub async fn stream(&self, path: &str, accept: &str) -> anyhow::Result<Incoming> {
-        let request = self.request("GET", path, accept).body(Full::new(Bytes::new()))?;
-        let response = self.connect().await?.send_request(request).await?;
-        if response.status().is_success() {
-            return Ok(response.into_body());
-        }
-        Err(response_error(response).await?)
+        let request = self.request_builder("POST", path, "application/json").body(body)?;
+        Ok(self.connect().await.map_err(Error::Unreachable)?.send_request(request).await?)
     }
 
     /// Gets a JSON document of media type `accept`.
-    pub async fn get_as(&self, path: &str, accept: &str) -> anyhow::Result<Value> {
+    pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value> {
         let bytes = self.stream(path, accept).await?.collect().await?.to_bytes();
-        skiff_json::from_slice(&bytes).with_context(|| format!("the response to GET {path} is not JSON"))
+        skiff_json::from_slice(&bytes)
+            .with_context(|| format!("the response to GET {path} is not JSON"))
+            .map_err(Error::Malformed)
     }
 
     /// Opens a WebSocket with subprotocol `protocol`.
-    pub async fn websocket(&self, path: &str, protocol: &str) -> anyhow::Result<Socket> {
+    pub async fn websocket(&self, path: &str, protocol: &str) -> Result<Socket> {
         let request = self
-            .request("GET", path, "*/*")
+            .request_builder("GET", path, "*/*")
             .header("connection", "Upgrade")
             .header("upgrade", "websocket")
             .header("sec-websocket-version", "13")
@@ -132,33 +121,34 @@ impl Api {
             .header("sec-websocket-protocol", protocol)
             .body(Full::new(Bytes::new()))?;
 
-        let response = self.connect().await?.send_request(request).await?;
+        let response = self.sender().await?.send_request(request).await?;
         if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
-            return Err(response_error(response).await?);
+            return Err(response_error(response).await);
         }
 
-        let upgraded = hyper::upgrade::on(response).await.context("upgrading the connection to a WebSocket")?;
+        let upgraded = hyper::upgrade::on(response).await.context("upgrading the connection to a WebSocket");
+        let upgraded = upgraded.map_err(Error::Unreachable)?;
         Ok(WebSocketStream::from_raw_socket(hyper_util::rt::TokioIo::new(upgraded), Role::Client, None).await)
     }
 
     /// Sends a request and parses the response. A failure Status becomes an error.
-    pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<Value> {
-        response_value(self.send(method, path, content_type, body).await?).await
+    pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<Value> {
+        Ok(json_or_text(&self.call_bytes(method, path, content_type, body).await?))
     }
 
-    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub async fn get(&self, path: &str) -> Result<Value> {
         self.call("GET", path, "", Bytes::new()).await
     }
-    pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         self.call("POST", path, "application/json", body.to_string().into()).await
     }
-    pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub async fn put(&self, path: &str, body: &Value) -> Result<Value> {
         self.call("PUT", path, "application/json", body.to_string().into()).await
     }
-    pub async fn delete(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub async fn delete(&self, path: &str, body: &Value) -> Result<Value> {
         self.call("DELETE", path, "application/json", body.to_string().into()).await
     }
-    pub async fn patch(&self, path: &str, content_type: &str, body: &Value) -> anyhow::Result<Value> {
+    pub async fn patch(&self, path: &str, content_type: &str, body: &Value) -> Result<Value> {
         self.call("PATCH", path, content_type, body.to_string().into()).await
     }
 }
@@ -171,17 +161,14 @@ pub struct ApiConnection {
 
 impl ApiConnection {
     /// Sends a request and parses the response. A failure Status becomes an error.
-    pub async fn call(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<Value> {
+    pub async fn call(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<Value> {
         response_value(self.send(method, path, content_type, body).await?).await
     }
 
     /// Like `call`, but reads and discards the response body.
-    pub async fn fetch(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<()> {
+    pub async fn fetch(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<()> {
         let response = self.send(method, path, content_type, body).await?;
-        if !response.status().is_success() {
-            return Err(response_error(response).await?);
-        }
-        let mut body = response.into_body();
+        let mut body = check_response(response).await?.into_body();
         while let Some(frame) = body.frame().await {
             frame?;
         }
@@ -194,48 +181,7 @@ impl ApiConnection {
         path: &str,
         content_type: &str,
         body: Bytes,
-    ) -> anyhow::Result<http::Response<Incoming>> {
-        let mut request = self.api.request(method, path, "application/json");
-        if !body.is_empty() {
-            request = request.header("content-type", content_type);
-        }
-        self.sender.ready().await.with_context(|| format!("the connection for {method} {path} is closed"))?;
-        Ok(self.sender.send_request(request.body(Full::new(body))?).await?)
+    ) -> Result<http::Response<Incoming>> {
+        self.api.send_on(&mut self.sender, method, path, content_type, body).await
     }
 }
-
-/// Parses a response into a document or an error.
-pub async fn response_value(response: http::Response<Incoming>) -> anyhow::Result<Value> {
-    if !response.status().is_success() {
-        return Err(response_error(response).await?);
-    }
-    let bytes = response.into_body().collect().await?.to_bytes();
-    Ok(skiff_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))))
-}
-
-/// Converts a failure response to an error.
-async fn response_error(response: http::Response<Incoming>) -> anyhow::Result<anyhow::Error> {
-    let code = response.status().as_u16();
-    let bytes = response.into_body().collect().await?.to_bytes();
-    let status = skiff_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes)));
-    Ok(ApiError { code, status }.into())
-}
-
-/// An error response from the API server.
-#[derive(Debug)]
-pub struct ApiError {
-    pub code: u16,
-    pub status: Value,
-}
-
-impl std::fmt::Display for ApiError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let reason = self.status["reason"].as_str().unwrap_or("Error");
-        match self.status["message"].as_str() {
-            Some(message) => write!(f, "from the server ({reason}): {message}"),
-            None => write!(f, "from the server: {} {}", self.code, self.status),
-        }
-    }
-}
-
-impl std::error::Error for ApiError {}

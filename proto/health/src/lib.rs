@@ -3,6 +3,8 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod disk;
+#[cfg(target_os = "linux")]
+pub mod disk_monitor;
 pub mod forecast;
 pub mod observed;
 pub mod placement;
@@ -12,4 +14,4 @@ mod report;
 pub mod text;
 
 pub use problem::{Kind, Problem, Severity, Subject, SubjectKind};
-pub use report::{PATH, Report, Scope, Site, SiteState, Workload};
+pub use report::{Report, Scope, Site, SiteState, Workload};

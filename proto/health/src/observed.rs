@@ -6,8 +6,8 @@ use crate::disk::{DiskHealth, Space};
 use crate::placement::Placement;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_daemon::debug::redact;
-use skiff_daemon::tasks::{TaskState, TaskStatus};
+use skiff_base::redact::redact;
+use skiff_base::reports::{TaskState, TaskStatus};
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The server's route, followed by a namespace.
-pub const PATH_PREFIX: &str = "/skiff/logs/";
 /// The agent's route.
 pub const NODE_PATH: &str = "/podLogs";
 
@@ -43,23 +41,6 @@ pub enum Follow {
 impl Query {
     pub fn selects_container(&self, name: &str) -> bool {
         self.containers.is_empty() || self.containers.split(',').any(|wanted| wanted == name)
-    }
-
-    /// The keys and values of the query string. Those with empty values may be left out.
-    pub fn pairs(&self) -> [(&'static str, String); 6] {
-        let follow = match self.follow {
-            Follow::No => "",
-            Follow::UntilExit => "untilExit",
-            Follow::Always => "true",
-        };
-        [
-            ("pod", self.pod.clone()),
-            ("labelSelector", self.label_selector.clone()),
-            ("containers", self.containers.clone()),
-            ("sinceTime", self.since_time.map(|time| time.to_string()).unwrap_or_default()),
-            ("tailLines", self.tail_lines.map(|lines| lines.to_string()).unwrap_or_default()),
-            ("follow", follow.into()),
-        ]
     }
 }
 

@@ -23,3 +23,18 @@ pub const COPY_UP: &str = "skiff.dev/copy-up";
 pub const IMAGE_USER: &str = "skiff.dev/image-user";
 /// Service annotation that also publishes pods that are not ready, unless they are terminating or their node is lost.
 pub const PUBLISH_UNREADY: &str = "skiff.dev/publish-unready";
+
+/// The start of the Ingress proxy's 404 response. `skiff compose up` tells it from an application's by this, also on
+/// nodes of earlier releases.
+pub const NO_RULE: &str = "there is no rule for";
+
+/// The Service condition whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback. It is in
+/// the status, which tenants cannot write.
+pub const LOOPBACK_CONDITION: &str = "skiff.dev/Loopback";
+
+/// The annotation of a guard pod in `kube-system`: why its node must stay online. If it is empty, the controller has
+/// no objection so far, and decides when the node is cordoned.
+pub const DRAIN_GUARD: &str = "skiff.dev/drain-guard";
+
+/// The reason in the cause of an eviction that is rejected until the pod's replacement is ready.
+pub const REPLACEMENT_PENDING: &str = "ReplacementPending";

@@ -31,15 +31,12 @@ use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
+use skiff_types::keys::NO_RULE;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-
-/// The start of the proxy's own 404 response. `skiff compose up` tells it from an application's by this, also on nodes
-/// of earlier releases.
-pub const NO_RULE: &str = "there is no rule for";
 
 /// State shared by all requests.
 pub struct Proxy {

@@ -22,8 +22,9 @@ use bytes::Bytes;
 use http::StatusCode;
 use skiff_ceph::NodeStorage;
 use skiff_client::cluster_id::SURVEY_PATH;
-use skiff_daemon::debug::{self, DebugRequest, ProcessReport};
+use skiff_daemon::debug;
 use skiff_pods::PodManager;
+use skiff_routes::debug::{DebugRequest, ProcessReport};
 use std::path::Path;
 use std::sync::Arc;
 

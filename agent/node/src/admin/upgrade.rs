@@ -5,7 +5,8 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::{Json, Router};
 use http::StatusCode;
-use skiff_daemon::upgrade::{self, MachineStatus};
+use skiff_daemon::upgrade;
+use skiff_routes::upgrade::MachineStatus;
 
 /// The routes under `/upgrade`.
 pub(crate) fn router(dataplane: DataPlane) -> Router {

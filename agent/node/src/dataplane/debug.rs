@@ -4,7 +4,8 @@
 
 use super::protocol;
 use anyhow::Context as _;
-use skiff_daemon::debug::{self, DebugRequest, ProcessReport};
+use skiff_daemon::debug;
+use skiff_routes::debug::{DebugRequest, ProcessReport};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
@@ -49,7 +50,7 @@ pub async fn respond(mut agent: UnixStream) -> anyhow::Result<()> {
 
     // Stderr is the agent's, so reading it back would repeat the agent's log.
     if with_log {
-        report.log = tokio::task::spawn_blocking(|| debug::redact(&skiff_daemon::log::recent())).await?;
+        report.log = tokio::task::spawn_blocking(|| skiff_base::redact::redact(&skiff_daemon::log::recent())).await?;
     }
     Ok(protocol::write(&mut agent, &skiff_json::to_string(&report)?).await?)
 }

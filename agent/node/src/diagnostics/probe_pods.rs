@@ -6,11 +6,11 @@
 use axum::extract::{Path, State};
 use axum::routing::put;
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
 use skiff_network::Network;
 use skiff_network::pod_probe::{Check, ProbePod};
+use skiff_routes::checkup::{CheckResults, CreateResponse, Plan, TARGETS_MAX};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -19,23 +19,6 @@ use tokio::sync::Mutex;
 const LIFETIME: Duration = Duration::from_secs(180);
 /// Each probe pod uses one of the node's pod addresses.
 const PODS_MAX: usize = 4;
-/// Each target uses a thread.
-pub const TARGETS_MAX: usize = 64;
-
-/// The response to `PUT`: the pod's addresses, or an error.
-pub type CreateResponse = Result<Vec<IpAddr>, String>;
-/// The response to `POST`: an optional failure for each check of the [`Plan`] in order, or an error if none ran.
-pub type CheckResults = Result<Vec<Option<String>>, String>;
-
-/// The checks for one probe pod.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Plan {
-    /// A name for cluster DNS to resolve.
-    pub name: String,
-    pub service: SocketAddr,
-    /// The probe pods of other nodes.
-    pub pods: Vec<IpAddr>,
-}
 
 #[derive(Clone)]
 struct ProbePods {

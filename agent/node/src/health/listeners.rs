@@ -6,9 +6,9 @@
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use skiff_health::observed::ClosedPort;
-use skiff_network::rules::LOOPBACK_CONDITION;
 use skiff_pods::{Key, PodDirectory, PodSnapshot};
 use skiff_routing::Part;
+use skiff_types::keys::LOOPBACK_CONDITION;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

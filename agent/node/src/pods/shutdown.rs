@@ -6,9 +6,9 @@
 
 use crate::context::Agent;
 use anyhow::{Context as _, ensure};
-use skiff_daemon::debug::{DebugRequest, ProcessReport};
 use skiff_daemon::tasks::TaskResult;
 use skiff_pods::{PodManager, Tier};
+use skiff_routes::debug::{DebugRequest, ProcessReport};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;

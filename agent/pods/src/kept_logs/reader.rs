@@ -5,13 +5,13 @@
 
 use super::run::{OpenRun, Run, RunId};
 use super::store::{self, KeptLogs, PodFacts};
-use crate::streams::StreamError;
 use crate::streams::directory::PodDirectory;
 use crate::streams::logs::tail_start;
 use bytes::Bytes;
 use jiff::Timestamp;
 use skiff_logs::{Event, Follow, Line, NodeQuery, Record, Source};
 use skiff_objects::selector::LabelSelector;
+use skiff_routes::exec::StreamError;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,83 +1,35 @@
-//! The commands of an exec that the node runs itself, for `skiff compose kill`, `top` and `stats`.
-//!
-//! They need no program in the image, and no permission beyond `pods/exec`. Each prints one JSON value.
+//! Runs the [`BuiltIn`] commands of an exec.
 
-use super::error::StreamError;
 use super::processes;
 use super::relay::{ExecStream, Output};
 use crate::pressure::signals::Memory;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use skiff_base::signal::signal_number;
+use serde::Serialize;
 use skiff_json::{Value, json};
+use skiff_routes::exec::{BuiltIn, StreamError, Usage};
 use skiff_runtime::Pod as RuntimePod;
 use std::fs;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-const SIGNAL: &str = "skiff.dev/signal";
-const PROCESSES: &str = "skiff.dev/processes";
-const USAGE: &str = "skiff.dev/usage";
 const CHUNK_BYTES: usize = 32 << 10;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum BuiltIn {
-    /// Sends a signal to the container's first process, or SIGKILL to all.
-    Signal(i32),
-    /// Prints a list of [`processes::Process`].
-    Processes,
-    /// Prints a [`Usage`].
-    Usage,
-}
-
-/// A container's counters.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Usage {
-    /// Milliseconds since the epoch.
-    pub at_ms: u64,
-    pub cpu_us: u64,
-    /// The working set.
-    pub memory_bytes: u64,
-    /// Its limit, or the node's memory.
-    pub memory_limit_bytes: u64,
-    /// What its pod has received and sent. 0 in the node's network.
-    pub network_bytes: [u64; 2],
-    /// What it has read and written. 0 with cgroup v1.
-    pub disk_bytes: [u64; 2],
-    pub pids: u64,
-}
-
-impl BuiltIn {
-    pub fn command(self) -> Vec<String> {
-        match self {
-            BuiltIn::Signal(number) => vec![SIGNAL.into(), number.to_string()],
-            BuiltIn::Processes => vec![PROCESSES.into()],
-            BuiltIn::Usage => vec![USAGE.into()],
+pub(super) async fn run(
+    command: BuiltIn,
+    pod: RuntimePod,
+    id: String,
+    own_network: bool,
+) -> Result<ExecStream, StreamError> {
+    let value = match command {
+        BuiltIn::Signal(number) => {
+            tracing::info!(container = id, signal = number, "sending a signal on a user's request");
+            let sent = pod.signal(&id, number, number == libc::SIGKILL).await;
+            sent.map(|()| Value::Null).map_err(|error| StreamError::Exec(error.to_string()))?
         }
-    }
-
-    pub(super) fn parse(command: &[String]) -> Option<BuiltIn> {
-        match command {
-            [name, signal] if name == SIGNAL => signal_number(signal).map(BuiltIn::Signal),
-            [name] if name == PROCESSES => Some(BuiltIn::Processes),
-            [name] if name == USAGE => Some(BuiltIn::Usage),
-            _ => None,
-        }
-    }
-
-    pub(super) async fn run(self, pod: RuntimePod, id: String, own_network: bool) -> Result<ExecStream, StreamError> {
-        let value = match self {
-            BuiltIn::Signal(number) => {
-                tracing::info!(container = id, signal = number, "sending a signal on a user's request");
-                let sent = pod.signal(&id, number, number == libc::SIGKILL).await;
-                sent.map(|()| Value::Null).map_err(|error| StreamError::Exec(error.to_string()))?
-            }
-            BuiltIn::Processes => read(move || processes::describe(pod.cgroup().child(&id).pids())).await?,
-            BuiltIn::Usage => read(move || usage(&pod, &id, own_network)).await?,
-        };
-        Ok(finished(value.to_string().as_bytes()))
-    }
+        BuiltIn::Processes => read(move || processes::describe(pod.cgroup().child(&id).pids())).await?,
+        BuiltIn::Usage => read(move || usage(&pod, &id, own_network)).await?,
+    };
+    Ok(finished(value.to_string().as_bytes()))
 }
 
 /// Files in `/proc` can be slow to read.
@@ -142,16 +94,6 @@ fn disk_bytes(io_stat: &str) -> [u64; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_exact_commands_are_built_in() {
-        for command in [BuiltIn::Signal(9), BuiltIn::Processes, BuiltIn::Usage] {
-            assert_eq!(BuiltIn::parse(&command.command()), Some(command));
-        }
-        for words in [&[SIGNAL, "0"][..], &[SIGNAL], &[USAGE, "x"], &["ps"], &[]] {
-            assert_eq!(BuiltIn::parse(&Vec::from_iter(words.iter().map(|word| word.to_string()))), None);
-        }
-    }
 
     #[test]
     fn counters_are_summed_over_devices_except_the_loopback() {

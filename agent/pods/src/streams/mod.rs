@@ -2,18 +2,16 @@
 
 pub mod built_in;
 pub mod directory;
-mod error;
 pub mod logs;
 pub mod processes;
 pub mod relay;
 
 use crate::probes::netns;
-use built_in::BuiltIn;
 use bytes::Bytes;
 use directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
-pub use error::StreamError;
 use logs::LogRange;
 use relay::{ExecStream, Peer};
+use skiff_routes::exec::{BuiltIn, StreamError};
 use skiff_runtime::ExecSpec;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -103,8 +101,8 @@ impl PodDirectory {
             return Err(StreamError::ExecNotRunning { container });
         };
 
-        if let Some(built_in) = BuiltIn::parse(&request.command) {
-            return built_in.run(sandbox, id, pod.own_network).await;
+        if let Some(command) = BuiltIn::parse(&request.command) {
+            return built_in::run(command, sandbox, id, pod.own_network).await;
         }
 
         let spec = ExecSpec {

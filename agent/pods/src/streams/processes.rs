@@ -1,7 +1,7 @@
 //! Describes the processes of a container from `/proc`. Source: proc_pid_stat(5).
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use skiff_routes::exec::Process;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -11,23 +11,6 @@ const TICK_MS: u64 = 10;
 /// Tenants choose how many processes they have, and their arguments.
 const PROCESSES_MAX: usize = 4096;
 const COMMAND_BYTES_MAX: u64 = 2048;
-
-/// A process, with the IDs that it has on the node.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Process {
-    pub uid: u32,
-    pub pid: i32,
-    pub parent_pid: i32,
-    /// The device number of its terminal, or 0.
-    pub terminal: u64,
-    pub cpu_ms: u64,
-    /// The time since it started.
-    pub age_ms: u64,
-    /// Milliseconds since the epoch.
-    pub started_ms: u64,
-    pub command: String,
-}
 
 /// Leaves out the processes that have exited meanwhile.
 pub fn describe(mut pids: Vec<i32>) -> std::io::Result<Vec<Process>> {

@@ -4,9 +4,9 @@
 //! Queues are bounded, so a slow client applies backpressure and loses nothing. When the client disconnects, the
 //! process still gets the input already received, then EOF.
 
-use super::error::StreamError;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use skiff_routes::exec::StreamError;
 use skiff_runtime::{ExecIo, Terminal};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

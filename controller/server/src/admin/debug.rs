@@ -1,15 +1,16 @@
-//! Serves [`debug::PATH`]: the tasks, log levels and logs of every machine. It needs no quorum.
+//! Serves the tasks, log levels and logs of every machine. It needs no quorum.
 
 use crate::ServerState;
+use crate::messaging::router::Router;
 use crate::messaging::{relay, tunnel};
-use axum::Json;
 use axum::body::{Body, to_bytes};
-use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use http::{Method, Request, StatusCode};
+use http::{Request, StatusCode};
 use skiff_api::status::Status;
-use skiff_daemon::debug::{self, DebugRequest, MachineReport, ProcessReport};
+use skiff_daemon::debug;
+use skiff_routes::MachineKind;
+use skiff_routes::debug::{DebugRequest, LIST, MachineReport, ProcessReport, QUERY};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -17,39 +18,29 @@ use tokio::time::timeout;
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(60);
 const MACHINES_AT_ONCE: usize = 64;
-const REQUEST_BYTES_MAX: usize = 16 << 10;
 const TASKS_BYTES_MAX: usize = 1 << 20;
 const LOGS_BYTES_MAX: usize = 32 << 20;
 
-pub(super) async fn handle(server: &ServerState, request: Request<Body>) -> Result<Response, Status> {
-    let (head, body) = request.into_parts();
-    let path = head.uri.path().strip_prefix(debug::PATH).unwrap_or_default();
-
-    match (head.method, &path.split('/').collect::<Vec<_>>()[..]) {
-        (Method::GET, [""]) => Ok(Json(list(server).await).into_response()),
-        (Method::POST, ["", kind @ ("servers" | "nodes"), name]) => {
-            let body =
-                to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
-            let request = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
-            let processes = within(MACHINE_TIMEOUT, query(server, kind, name, &request)).await?;
-            Ok(Json(processes).into_response())
-        }
-        _ => Err(Status::no_such_resource()),
-    }
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&LIST, async |call| Ok(list(&call.server).await));
+    router.json(&QUERY, async |call| {
+        let (kind, name) = call.parameters;
+        within(MACHINE_TIMEOUT, query(&call.server, kind, &name, &call.request)).await
+    });
 }
 
 async fn list(server: &ServerState) -> Vec<MachineReport> {
-    let machine = |kind: &str, name| MachineReport { kind: kind.into(), name, ..Default::default() };
+    let machine = |kind, name| MachineReport { kind, name, ..Default::default() };
     let mut machines: Vec<_> =
-        server.store.members().into_iter().map(|member| machine("servers", member.name)).collect();
+        server.store.members().into_iter().map(|member| machine(MachineKind::Server, member.name)).collect();
     machines.sort_by(|a, b| a.name.cmp(&b.name));
-    machines.extend(server.view.read().nodes.iter().map(|(key, _)| machine("nodes", key.name.clone())));
+    machines.extend(server.view.read().nodes.iter().map(|(key, _)| machine(MachineKind::Node, key.name.clone())));
 
     stream::iter(machines).map(|machine| complete(server, machine)).buffered(MACHINES_AT_ONCE).collect().await
 }
 
 async fn complete(server: &ServerState, machine: MachineReport) -> MachineReport {
-    match within(LIST_TIMEOUT, query(server, &machine.kind, &machine.name, &DebugRequest::default())).await {
+    match within(LIST_TIMEOUT, query(server, machine.kind, &machine.name, &DebugRequest::default())).await {
         Ok(processes) => MachineReport { processes, ..machine },
         Err(status) => MachineReport { error: Some(status.message), ..machine },
     }
@@ -62,18 +53,20 @@ async fn within<T>(limit: Duration, query: impl Future<Output = Result<T, Status
 
 async fn query(
     server: &ServerState,
-    kind: &str,
+    kind: MachineKind,
     name: &str,
     request: &DebugRequest,
 ) -> Result<Vec<ProcessReport>, Status> {
-    if kind == "servers" && name == server.options.name {
+    if kind == MachineKind::Server && name == server.options.name {
         return Ok(vec![debug::handle("server", request).await]);
     }
 
-    let body = Body::from(skiff_json::to_vec(request).map_err(Status::internal_error)?);
-    let response = if kind == "servers" {
-        relay::to_server(server, name, "system:skiff-debug", &format!("{}/servers/{name}", debug::PATH), body).await?
+    let response = if kind == MachineKind::Server {
+        relay::request(server, name, "system:skiff-debug", &QUERY.at((kind, name.to_owned())), request)
+            .await?
+            .into_response()
     } else {
+        let body = Body::from(skiff_json::to_vec(request).map_err(Status::internal_error)?);
         let request = Request::post("/debug").header(CONTENT_TYPE, "application/json").body(body);
         tunnel::request(server, name, request.map_err(Status::internal_error)?).await?
     };

@@ -1,46 +1,37 @@
-//! Serves `skiff alerts` under [`admin::PATH`]. No response contains a URL, or any text that may be one.
+//! Serves `skiff alerts`. No response contains a URL, or any text that may be one.
 
 use super::endpoint;
 use super::local_copy::LocalCopy;
 use super::peers::{self, PeerError};
-use super::stored::{self, Receiver, Receivers};
+use super::stored::{self, Receivers};
 use crate::ServerState;
-use axum::Json;
-use axum::body::{Body, to_bytes};
-use axum::response::{IntoResponse as _, Response};
+use crate::messaging::router::Router;
 use futures_util::future::join_all;
-use http::{Method, Request};
-use serde::de::DeserializeOwned;
-use skiff_alerts::admin::{self, AddRequest, Added, ReceiverStatus, Selection, TestResult};
-use skiff_alerts::{Format, Ledger};
+use skiff_alerts::{Ledger, Protocol as _};
 use skiff_api::status::Status;
+use skiff_routes::alerts::{self, AddRequest, Added, Format, Receiver, ReceiverStatus, Selection, TestResult};
 
-const REQUEST_BYTES_MAX: usize = 512 << 10;
 const RECEIVERS_MAX: usize = 10;
 const NAME_BYTES_MAX: usize = 32;
 
-pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Result<Response, Status> {
-    let (head, body) = request.into_parts();
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&alerts::LIST, async |call| list(&call.server).await);
+    router.json(&alerts::ADD, async |call| add(&call.server, call.request).await).on_malformed(malformed);
+    router.json(&alerts::REMOVE, async |call| remove(&call.server, call.request).await).on_malformed(malformed);
+    router.json(&alerts::TEST, async |call| test(&call.server, call.request).await).on_malformed(malformed);
 
-    Ok(match (head.method, head.uri.path()) {
-        (Method::GET, admin::PATH) => Json(list(server).await?).into_response(),
-        (Method::POST, admin::ADD) => Json(add(server, decode(body).await?).await?).into_response(),
-        (Method::POST, admin::REMOVE) => Json(remove(server, decode(body).await?).await?).into_response(),
-        (Method::POST, admin::TEST) => Json(test(server, decode(body).await?).await?).into_response(),
-        (Method::POST, peers::PROBE) => Json(peers::probe(server, decode(body).await?).await).into_response(),
-        (Method::POST, peers::FORWARD) => {
-            Json(peers::send_forwarded(server, decode(body).await?).await).into_response()
-        }
-        (Method::POST, peers::CLAIM) => Json(server.alert_claim.borrow().clone()).into_response(),
-        _ => return Err(Status::no_such_resource()),
-    })
+    router.json(&alerts::CLAIM, async |call| Ok(call.server.alert_claim.borrow().clone()));
+    router
+        .json(&alerts::PROBE, async |call| Ok(peers::probe(&call.server, call.request).await))
+        .on_malformed(malformed);
+    router
+        .json(&alerts::FORWARD, async |call| Ok(peers::send_forwarded(&call.server, call.request).await))
+        .on_malformed(malformed);
 }
 
-async fn decode<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
-    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
-
-    // The parser's error could quote a URL.
-    skiff_json::from_slice(&body).map_err(|_| Status::bad_request("the request is malformed; use `skiff alerts`"))
+/// The parser's error could quote a URL.
+fn malformed(_: &skiff_json::Error) -> Status {
+    Status::bad_request("the request is malformed; use `skiff alerts`")
 }
 
 fn unavailable(error: anyhow::Error) -> Status {

@@ -1,11 +1,11 @@
 //! The HTTP client of one receiver. No error from here contains its URL or its host name.
 
-use super::stored::Receiver;
 use crate::ServerState;
 use crate::acme::retry_after;
 use jiff::Timestamp;
 use reqwest::{Certificate, Client, Url, redirect};
-use skiff_alerts::{Message, Rejection};
+use skiff_alerts::{Protocol as _, Rejection};
+use skiff_routes::alerts::{Message, Receiver};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 

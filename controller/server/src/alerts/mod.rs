@@ -7,5 +7,5 @@ mod peers;
 mod stored;
 mod task;
 
-pub(crate) use api::handle;
+pub(crate) use api::routes;
 pub(crate) use task::run;

@@ -1,24 +1,17 @@
 //! Requests to the other servers: for their claims to send, and to send messages. They need no quorum.
 
 use super::endpoint::Endpoint;
-use super::stored::Receiver;
 use crate::ServerState;
 use crate::messaging::relay;
 use crate::state::health_inputs::Peer;
-use axum::body::{Body, to_bytes};
 use futures_util::future::join_all;
 use http::StatusCode;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use skiff_alerts::{Claim, Message, Rejection};
+use skiff_alerts::Rejection;
+use skiff_routes::Route;
+use skiff_routes::alerts::{CLAIM, Claim, FORWARD, Forwarded, Message, PROBE, Receiver};
 use std::time::Duration;
-
-/// POST returns the server's [`Claim`].
-pub const CLAIM: &str = "/skiff/admin/alerts/claim";
-/// POST takes a [`Receiver`], sends it a test message, and returns the error or null.
-pub const PROBE: &str = "/skiff/admin/alerts/probe";
-/// POST takes a [`Forwarded`], sends it, and returns the error or null.
-pub const FORWARD: &str = "/skiff/admin/alerts/forward";
 
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a request to a receiver.
@@ -33,13 +26,6 @@ pub enum PeerError {
     OlderRelease,
     #[error("the server does not respond ({0}); see `skiff status`")]
     NoResponse(String),
-}
-
-/// A request to a receiver that the sending server cannot reach.
-#[derive(Serialize, Deserialize)]
-pub struct Forwarded {
-    receiver: Receiver,
-    messages: Vec<Message>,
 }
 
 /// Sends the messages, through another server if this one gets no response. Like any retry, that may repeat one.
@@ -66,8 +52,7 @@ fn responding(server: &ServerState) -> Vec<String> {
 }
 
 async fn forward(server: &ServerState, name: &str, forwarded: &Forwarded) -> Result<(), PeerError> {
-    let body = skiff_json::to_vec(forwarded).map_err(no_response)?;
-    let error: Option<String> = post(server, name, FORWARD, body, SEND_TIMEOUT).await?;
+    let error = post(server, name, &FORWARD, forwarded, SEND_TIMEOUT).await?;
     error.map_or(Ok(()), |error| Err(PeerError::Rejected(error)))
 }
 
@@ -81,7 +66,7 @@ pub async fn send_forwarded(server: &ServerState, forwarded: Forwarded) -> Optio
 pub async fn claims(server: &ServerState) -> Vec<Claim> {
     let others = server.store.members().into_iter().filter(|member| member.id != server.store.id());
     let claims = others.map(|member| async move {
-        let claim = post(server, &member.name, CLAIM, Vec::new(), CLAIM_TIMEOUT).await;
+        let claim = post(server, &member.name, &CLAIM, &(), CLAIM_TIMEOUT).await;
         claim.inspect_err(|error| tracing::debug!(server = member.name, "no claim to send alerts: {error}")).ok()
     });
     join_all(claims).await.into_iter().flatten().collect()
@@ -92,8 +77,7 @@ pub async fn test_from(server: &ServerState, name: &str, receiver: &Receiver) ->
     let error = if name == server.options.name {
         probe(server, receiver.clone()).await
     } else {
-        let body = skiff_json::to_vec(receiver).map_err(no_response)?;
-        post(server, name, PROBE, body, SEND_TIMEOUT).await?
+        post(server, name, &PROBE, receiver, SEND_TIMEOUT).await?
     };
     error.map_or(Ok(()), |error| Err(PeerError::Rejected(error)))
 }
@@ -103,15 +87,15 @@ pub async fn probe(server: &ServerState, receiver: Receiver) -> Option<String> {
     Endpoint::new(server, receiver).test(&server.options.name).await.err().map(|rejection| rejection.to_string())
 }
 
-async fn post<T: DeserializeOwned>(
+async fn post<Q: Serialize, T: DeserializeOwned>(
     server: &ServerState,
     name: &str,
-    path: &str,
-    body: Vec<u8>,
+    route: &Route<Q, T>,
+    request: &Q,
     timeout: Duration,
 ) -> Result<T, PeerError> {
     let exchange = async {
-        let response = relay::to_server(server, name, "system:skiff-alerts", path, Body::from(body)).await;
+        let response = relay::request(server, name, "system:skiff-alerts", route, request).await;
         let response = response.map_err(|status| no_response(status.message))?;
         match response.status() {
             StatusCode::OK => {}
@@ -119,8 +103,7 @@ async fn post<T: DeserializeOwned>(
             code => return Err(no_response(code)),
         }
 
-        let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(no_response)?;
-        skiff_json::from_slice(&body).map_err(no_response)
+        response.decode(RESPONSE_BYTES_MAX).await.map_err(no_response)
     };
     tokio::time::timeout(timeout, exchange).await.map_err(no_response)?
 }

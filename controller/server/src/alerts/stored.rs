@@ -4,24 +4,14 @@
 
 use crate::ServerState;
 use anyhow::Context as _;
-use serde::{Deserialize, Serialize};
-use skiff_alerts::{Format, Ledger};
+use skiff_alerts::Ledger;
 use skiff_apiserver::ObjectStore;
+use skiff_routes::alerts::Receiver;
 use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Revision, Txn};
 use std::collections::BTreeMap;
 
 const RECEIVERS: &str = "/skiff/alerts/receivers";
 const LEDGER: &str = "/skiff/alerts/ledger";
-
-/// It has no `Debug`, since the URL is a secret.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Receiver {
-    pub url: String,
-    pub format: Format,
-    #[serde(default)]
-    pub ca_bundle: String,
-}
 
 /// By name.
 pub type Receivers = BTreeMap<String, Receiver>;

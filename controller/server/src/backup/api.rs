@@ -1,39 +1,24 @@
 //! The administration requests for backups and for recovery from lost quorum.
 
 use super::folder::{self, MANUAL};
-use super::{create, recover_check, scheduled, status, upload, worker};
+use super::{create, recover_check, scheduled, status, stored_files, upload, worker};
 use crate::ServerState;
-use axum::Json;
+use crate::messaging::response::Reply;
+use crate::messaging::router::Router;
 use axum::body::Body;
-use axum::extract::Query;
-use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use http::{Method, Request};
 use skiff_api::status::Status;
 use skiff_backup::{Contents, VolumeCopy};
-use skiff_json::json;
+use skiff_routes::backup::{self, Recovery, Taken};
+use skiff_routes::{Empty, Stream};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
-/// `GET` streams a new backup. The query may have `images=true` and `volumes=true`.
-pub const ARCHIVE: &str = "/skiff/admin/backup/archive";
-/// `POST` takes a backup into the server's backup folder and its bucket.
-pub const NOW: &str = "/skiff/admin/backup/now";
-/// `POST` notes a [`skiff_backup::Export`].
-pub const EXPORTED: &str = "/skiff/admin/backup/exported";
-/// `GET` returns a [`skiff_backup::ClusterStatus`].
-pub const STATUS: &str = "/skiff/admin/backup/status";
-/// `GET` lists the server's bucket, if it has one.
-pub const BUCKET: &str = "/skiff/admin/backup/bucket";
-/// `GET` checks that the quorum is lost. `POST` also restarts the server as a cluster of one.
-pub const RECOVER: &str = "/skiff/admin/backup/recover";
-
 const PIPE_BYTES: usize = 256 << 10;
 /// Several elections fit into this time.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
-const EXPORT_BYTES_MAX: usize = 16 << 20;
 /// The status of a slower backup folder is the last known one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -41,52 +26,47 @@ fn internal_error(error: anyhow::Error) -> Status {
     Status::failure(500, "InternalError", format!("{error:#}"))
 }
 
-pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
-    let (request, body) = request.into_parts();
-    match (request.method, request.uri.path()) {
-        (Method::GET, ARCHIVE) => {
-            let Query(contents) =
-                Query::try_from_uri(&request.uri).map_err(|error| Status::bad_request(error.body_text()))?;
-            Ok(stream(server, contents))
-        }
-        (Method::POST, NOW) => Ok(Json(take_backup(&server).await.map_err(internal_error)?).into_response()),
-        (Method::POST, EXPORTED) => {
-            let body = axum::body::to_bytes(body, EXPORT_BYTES_MAX).await;
-            let body = body.map_err(|error| Status::bad_request(error.to_string()))?;
-            let export = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
+pub(crate) fn routes(router: &mut Router) {
+    router.reply(&backup::ARCHIVE, async |call| Ok(stream(call.server, call.request)));
+    router.json(&backup::NOW, async |call| take_backup(&call.server).await.map_err(internal_error));
+    router.json(&backup::EXPORTED, async |call| {
+        status::note_export(&call.server, call.request).await.map_err(internal_error)?;
+        Ok(Empty {})
+    });
 
-            status::note_export(&server, export).await.map_err(internal_error)?;
-            Ok(Json(json!({})).into_response())
+    router.json(&backup::STATUS, async |call| {
+        if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&call.server)).await.is_err() {
+            tracing::debug!("the backup folder is slow, so its last known content is reported");
         }
-        (Method::GET, STATUS) => {
-            if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&server)).await.is_err() {
-                tracing::debug!("the backup folder is slow, so its last known content is reported");
-            }
-            Ok(Json(status::of_cluster(&server).await.map_err(internal_error)?).into_response())
-        }
-        (Method::GET, BUCKET) => match &server.options.backup.bucket {
-            Some(bucket) => Ok(Json(bucket.list().await.map_err(internal_error)?).into_response()),
-            None => Ok(Json(json!([])).into_response()),
-        },
-        (method @ (Method::GET | Method::POST), RECOVER) => {
-            if let Ok(Ok(())) = tokio::time::timeout(QUORUM_TIMEOUT, server.store.barrier()).await {
-                let message = "the servers have a quorum, so there is nothing to recover; to drop a lost server, use `skiff member rm`";
-                return Err(Status::failure(409, "Conflict", message));
-            }
+        status::of_cluster(&call.server).await.map_err(internal_error)
+    });
+    router.json(&backup::BUCKET, async |call| match &call.server.options.backup.bucket {
+        Some(bucket) => bucket.list().await.map_err(internal_error),
+        None => Ok(Vec::new()),
+    });
+    router.reply(&backup::STORED_FILE, stored_files::read);
+    router.reply(&backup::STORED_FOLDER, stored_files::list);
 
-            let warnings = recover_check::run(&server).await?;
-            if method == Method::POST {
-                let _delay = server.delay_exit();
-                server.recovery.notify_one();
-            }
-
-            Ok(Json(json!({"server": server.options.name, "warnings": warnings})).into_response())
-        }
-        _ => Err(Status::no_such_resource()),
-    }
+    router.json(&backup::CHECK_RECOVERY, async |call| check_recovery(&call.server).await);
+    router.json(&backup::RECOVER, async |call| {
+        let recovery = check_recovery(&call.server).await?;
+        let _delay = call.server.delay_exit();
+        call.server.recovery.notify_one();
+        Ok(recovery)
+    });
 }
 
-async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
+async fn check_recovery(server: &ServerState) -> Result<Recovery, Status> {
+    if let Ok(Ok(())) = tokio::time::timeout(QUORUM_TIMEOUT, server.store.barrier()).await {
+        let message =
+            "the servers have a quorum, so there is nothing to recover; to drop a lost server, use `skiff member rm`";
+        return Err(Status::failure(409, "Conflict", message));
+    }
+
+    Ok(Recovery { server: server.options.name.clone(), warnings: recover_check::run(server).await? })
+}
+
+async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<Taken> {
     let (path, summary) = folder::save(server.clone(), MANUAL).await?;
     let uploaded = upload::run(server, MANUAL).await;
     scheduled::UPLOAD_DUE.notify_one();
@@ -113,12 +93,18 @@ async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Va
     let is_local = server.backups.borrow().scope.is_some_and(|scope| !scope.is_remote);
     gaps.extend(is_local.then(|| skiff_backup::same_machine_gap(server_name)));
 
-    Ok(
-        json!({"name": name, "server": server_name, "path": path, "url": url, "warning": warning, "torn": torn, "gaps": gaps}),
-    )
+    Ok(Taken {
+        name: name.into(),
+        server: server_name.clone(),
+        path: path.display().to_string(),
+        url,
+        warning,
+        torn,
+        gaps,
+    })
 }
 
-fn stream(server: Arc<ServerState>, contents: Contents) -> Response {
+fn stream(server: Arc<ServerState>, contents: Contents) -> Reply<Stream> {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let output = SyncIoBridge::new(writer);
     let abandoned = CancellationToken::new();
@@ -129,5 +115,5 @@ fn stream(server: Arc<ServerState>, contents: Contents) -> Response {
 
     // The archive itself reports a failure to the client.
     drop(worker::in_background(move || create::write(&server, contents, None, &abandoned, output)));
-    ([("content-type", "application/gzip")], Body::from_stream(body)).into_response()
+    Reply::stream("application/gzip", Body::from_stream(body))
 }

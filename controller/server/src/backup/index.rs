@@ -3,7 +3,8 @@
 use crate::ServerState;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
-use skiff_backup::{Census, Failure, IMAGES, Inventories, Loss, Protected, Series, Stored, Summary, VolumeCopy};
+use skiff_backup::{Census, Inventories, Protected, Series, Stored, Summary, VolumeCopy};
+use skiff_routes::backup::{Failure, IMAGES, Loss};
 use skiff_runtime::durable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -17,11 +17,11 @@ mod recover_check;
 pub mod restored;
 mod scheduled;
 mod status;
+mod stored_files;
 mod upload;
 mod worker;
 
-pub(crate) use api::handle;
-pub use api::{ARCHIVE, BUCKET, EXPORTED, NOW, RECOVER, STATUS};
+pub(crate) use api::routes;
 pub(crate) use folders::run as track_folders;
 pub(crate) use scheduled::run;
 pub(crate) use status::{metrics, of_cluster as cluster_status, publish_status};

@@ -3,7 +3,8 @@
 use crate::ServerState;
 use crate::volumes::node;
 use anyhow::ensure;
-use skiff_backup::{REPLACE_NODE, Volume};
+use skiff_backup::Volume;
+use skiff_routes::backup::REPLACE_NODE;
 use skiff_types::volume_moves::is_restoring;
 use skiff_view::Key;
 

@@ -2,78 +2,32 @@
 
 use super::rewrite::{self, EncryptionCounts};
 use super::{ServerState, plan_txn};
+use crate::messaging::router::Router;
 use crate::state::key_records::{self, KeyPlan, KeyRecords};
-use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_apiserver::store_status;
 use skiff_identity::encryption::{EncryptionKey, KeyId};
+use skiff_routes::encryption::{DROP, EncryptionStatus, FORGET, ROTATE, STATUS, ServerKeyStatus};
 use skiff_store::Op;
-use std::collections::BTreeMap;
 
-/// The endpoints: `GET` on [`PATH`], and `POST` on the others.
-pub const PATH: &str = "/skiff/sealing";
-pub const ROTATE: &str = "/skiff/sealing/rotate";
-/// Followed by the key ID.
-pub const FORGET: &str = "/skiff/sealing/forget/";
-/// Followed by the key ID.
-pub const DROP: &str = "/skiff/sealing/drop/";
-
-/// The encryption status of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct EncryptionStatus {
-    /// The current or upcoming key; `None` until one is chosen.
-    pub key: Option<KeyId>,
-    /// All servers encrypt with the key, and all data is encrypted with it.
-    pub complete: bool,
-    pub servers: Vec<ServerKeyStatus>,
-    /// The number of encrypted objects per key.
-    pub sealed: BTreeMap<String, usize>,
-    /// The number of plaintext objects that should be encrypted.
-    pub clear: usize,
-    /// The store prefixes that any server encrypts.
-    pub prefixes: Vec<String>,
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&STATUS, async |call| report(&call.server).await);
+    router.json(&ROTATE, async |call| {
+        rotate(&call.server).await?;
+        report(&call.server).await
+    });
+    router.json(&FORGET, async |call| {
+        forget(&call.server, parse_id(&call.parameters)?).await?;
+        report(&call.server).await
+    });
+    router.json(&DROP, async |call| {
+        drop_undecryptable(&call.server, parse_id(&call.parameters)?).await?;
+        report(&call.server).await
+    });
 }
 
-/// One server's key status.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ServerKeyStatus {
-    pub name: String,
-    pub keys: Vec<KeyId>,
-    /// `None` if it does not encrypt or has not reported.
-    pub seals_with: Option<KeyId>,
-    /// The store prefixes that it encrypts.
-    pub prefixes: Vec<String>,
-}
-
-/// Handles an authorized request.
-///
-/// # Errors
-/// Fails if a precondition is not met or the store is unavailable.
-pub(crate) async fn handle(server: &ServerState, method: &str, path: &str) -> Result<skiff_json::Value, Status> {
-    match (method, path) {
-        ("get", PATH) => {}
-        ("post", ROTATE) => rotate(server).await?,
-        ("post", path) if path.starts_with(FORGET) => {
-            let id = path
-                .trim_start_matches(FORGET)
-                .parse()
-                .map_err(|error: skiff_identity::Error| Status::bad_request(error.to_string()))?;
-            forget(server, id).await?;
-        }
-        ("post", path) if path.starts_with(DROP) => {
-            let id = path
-                .trim_start_matches(DROP)
-                .parse()
-                .map_err(|error: skiff_identity::Error| Status::bad_request(error.to_string()))?;
-            drop_undecryptable(server, id).await?;
-        }
-        _ => return Err(Status::failure(404, "NotFound", "unknown path or method")),
-    }
-
-    let report = report(server).await?;
-    skiff_json::to_value(report).map_err(Status::internal_error)
+fn parse_id(text: &str) -> Result<KeyId, Status> {
+    text.parse().map_err(|error: skiff_identity::Error| Status::bad_request(error.to_string()))
 }
 
 async fn read(server: &ServerState) -> Result<KeyRecords, Status> {

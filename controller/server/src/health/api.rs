@@ -1,17 +1,12 @@
 //! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
 
 use crate::ServerState;
-use crate::messaging::response::error_response;
+use crate::messaging::router::Router;
 use crate::state::health_inputs::PAUSE_MIN;
-use axum::Json;
-use axum::body::Body;
-use axum::extract::Query;
-use axum::response::{IntoResponse as _, Response};
-use futures_util::future::BoxFuture;
-use http::{Method, Request, Uri};
 use skiff_api::status::Status;
-use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
-use skiff_health::{PATH, Report, Scope};
+use skiff_apiserver::{Permission, PermissionCheck};
+use skiff_health::{Report, Scope};
+use skiff_routes::health::{Filter, REPORT};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,56 +17,17 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 /// Each costs an authorization.
 const NAMESPACES_TRIED_MAX: usize = 500;
 
-pub fn service(server: &Arc<ServerState>) -> Service {
-    Service(Arc::new(HealthService(server.clone())))
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&REPORT, async |call| respond(&call.server, call.request, &call.may).await);
 }
 
-struct HealthService(Arc<ServerState>);
-
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct Filter {
-    /// Empty for all that the requester may read.
-    namespace: String,
-    /// A node may read its own problems.
-    machine: String,
-}
-
-impl ExtraService for HealthService {
-    fn handles(&self, path: &str) -> bool {
-        path == PATH
-    }
-
-    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
-        None
-    }
-
-    fn error_response(&self, status: &Status) -> Response {
-        error_response(status)
-    }
-
-    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
-        let server = self.0.clone();
-        let (head, _) = request.into_parts();
-
-        Box::pin(async move {
-            let response = match head.method {
-                Method::GET => respond(&server, &head.uri, &may).await,
-                _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
-            };
-            response.unwrap_or_else(|status| error_response(&status))
-        })
-    }
-}
-
-async fn respond(server: &ServerState, uri: &Uri, may: &PermissionCheck) -> Result<Response, Status> {
-    let Query(filter) = Query::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?;
+async fn respond(server: &ServerState, filter: Filter, may: &PermissionCheck) -> Result<Report, Status> {
     let scope = scope(server, filter, may).await?;
 
     let report = fresh_report(server).await;
     let report =
         report.ok_or_else(|| Status::service_unavailable("this server has not evaluated the cluster; try again"))?;
-    Ok(Json(Report::clone(&report).limited_to(&scope)).into_response())
+    Ok(Report::clone(&report).limited_to(&scope))
 }
 
 async fn fresh_report(server: &ServerState) -> Option<Arc<Report>> {

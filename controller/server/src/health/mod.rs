@@ -10,7 +10,7 @@ mod observer;
 pub mod own;
 pub mod peers;
 
-pub use api::service;
+pub(crate) use api::routes;
 pub use metric::metrics;
 
 use crate::ServerState;

@@ -4,7 +4,7 @@ use crate::ServerState;
 use jiff::Timestamp;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_health::disk::DiskMonitor;
+use skiff_health::disk_monitor::DiskMonitor;
 use skiff_health::observed::{ENTRIES_MAX, FailingTask, INTERVAL, ServerHealth};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};

@@ -3,22 +3,20 @@
 use super::replicate::{lookup_on, others};
 use super::{blocking, catalog};
 use crate::ServerState;
-use axum::response::{IntoResponse as _, Response};
+use crate::messaging::router::Router;
 use skiff_api::status::Status;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet::ImageRecord;
-use std::collections::{BTreeMap, BTreeSet};
+use skiff_routes::images::{ByServer, UNCOPIED};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::transport::Channel;
 
-/// Returns, by the name of each server, the images that no other running server has.
-pub const UNCOPIED_IMAGES: &str = "/skiff/admin/uncopied-images";
-
-type ByServer = BTreeMap<String, BTreeSet<String>>;
-
-pub async fn handle(server: &Arc<ServerState>) -> Result<Response, Status> {
-    let held = survey(server).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
-    Ok(axum::Json(uncopied(&held)).into_response())
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&UNCOPIED, async |call| {
+        let held = survey(&call.server).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
+        Ok(uncopied(&held))
+    });
 }
 
 async fn survey(server: &Arc<ServerState>) -> Result<ByServer, NodeApiError> {

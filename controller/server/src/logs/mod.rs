@@ -1,23 +1,18 @@
-//! Serves `GET /skiff/logs/NAMESPACE`: the merged logs of present and deleted pods, from all nodes. See [`skiff_logs`].
-//!
-//! Each pod needs `get` on `pods/log` with its name, as in the API. A query without a pod name reveals names and
-//! labels, so it also needs `list` on `pods`.
+//! Serves the merged logs of present and deleted pods, from all nodes. See [`skiff_logs`].
 
 mod node;
 
 use crate::ServerState;
-use crate::messaging::response::error_response;
+use crate::messaging::response::Reply;
+use crate::messaging::router::{Call, Router};
 use axum::body::Body;
-use axum::response::{IntoResponse as _, Response};
-use futures_util::future::{BoxFuture, FutureExt as _};
+use futures_util::future::FutureExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use http::header::CONTENT_TYPE;
-use http::request::Parts;
-use http::{Method, Request};
 use skiff_api::status::Status;
-use skiff_apiserver::{Account, ExtraService, Permission, PermissionCheck, Service};
-use skiff_logs::{Event, Follow, Incarnation, NodeQuery, PATH_PREFIX, Query, Record};
+use skiff_apiserver::{Account, Permission, PermissionCheck};
+use skiff_logs::{Event, Follow, Incarnation, NodeQuery, Query, Record};
 use skiff_objects::selector::LabelSelector;
+use skiff_routes::Stream;
 use skiff_types::meta;
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -31,37 +26,8 @@ const NODE_BYTES: usize = 1 << 20;
 /// How often a follower looks for nodes that have joined.
 const NODES_INTERVAL: Duration = Duration::from_secs(5);
 
-pub fn service(server: &Arc<ServerState>) -> Service {
-    Service(Arc::new(LogService(server.clone())))
-}
-
-struct LogService(Arc<ServerState>);
-
-impl ExtraService for LogService {
-    fn handles(&self, path: &str) -> bool {
-        path.starts_with(PATH_PREFIX)
-    }
-
-    /// The permissions depend on the query.
-    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
-        None
-    }
-
-    fn error_response(&self, status: &Status) -> Response {
-        error_response(status)
-    }
-
-    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
-        let server = self.0.clone();
-        let (request, _) = request.into_parts();
-        Box::pin(async move {
-            let response = match request.method {
-                Method::GET => respond(server, &request, may).await,
-                _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
-            };
-            response.unwrap_or_else(|status| error_response(&status))
-        })
-    }
+pub(crate) fn routes(router: &mut Router) {
+    router.reply(&skiff_routes::logs::MERGED, respond);
 }
 
 fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permission {
@@ -74,11 +40,8 @@ fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permis
     }
 }
 
-async fn respond(server: Arc<ServerState>, parts: &Parts, may: PermissionCheck) -> Result<Response, Status> {
-    let uri = &parts.uri;
-    let namespace = uri.path().strip_prefix(PATH_PREFIX).unwrap_or_default().to_owned();
-    let query =
-        axum::extract::Query::<Query>::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?.0;
+async fn respond(call: Call<Query, String>) -> Result<Reply<Stream>, Status> {
+    let Call { server, parameters: namespace, request: query, may, head } = call;
     LabelSelector::parse(&query.label_selector).map_err(|error| Status::bad_request(error.to_string()))?;
 
     let may_list = may(permission("list", "pods", &namespace, "")).await;
@@ -98,11 +61,11 @@ async fn respond(server: Arc<ServerState>, parts: &Parts, may: PermissionCheck) 
     let request = NodeQuery { namespace: namespace.clone(), incarnation, query };
 
     let access = Access { may, may_list, namespace, pods: HashMap::new() };
-    let account = Account::of(&parts.extensions)?;
+    let account = Account::of(&head.extensions)?;
     let records = gather(server.clone(), api.clone(), request, account).await?;
     let permitted = stream::unfold((records, access), next_permitted).fuse().boxed();
     let chunks = stream::unfold(permitted, next_chunk).map(Ok::<_, Infallible>);
-    Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(chunks)).into_response())
+    Ok(Reply::stream("text/plain; charset=utf-8", Body::from_stream(chunks)))
 }
 
 type Records = BoxStream<'static, Record>;

@@ -1,76 +1,50 @@
 //! Serves `skiff reboot`. Any server reports the latest run, and only the leader changes it.
 
-use super::plan::{self, Plan};
-use super::record::{Cancel, Run, Selection};
+use super::plan;
 use super::{stored, survey, unattended};
 use crate::ServerState;
 use crate::messaging::relay;
-use anyhow::{Context as _, Result, bail, ensure};
-use axum::Json;
-use axum::body::{Body, to_bytes};
-use axum::response::{IntoResponse as _, Response};
-use http::Method;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use crate::messaging::response::{Reply, conflict};
+use crate::messaging::router::{Call, Router};
+use anyhow::{Result, bail, ensure};
 use skiff_api::status::Status;
+use skiff_routes::reboot::{CHANGE, Cancel, FORWARDED, Overview, PROBE, Request, Run, STATUS, Selection};
 
-/// `GET` returns an [`Overview`]. `POST` takes a [`Request`], and returns one too.
-pub const PATH: &str = "/skiff/admin/reboot";
-/// Like a `POST` to [`PATH`], but not forwarded again.
-const FORWARDED: &str = "/skiff/admin/reboot/forwarded";
-const REQUEST_BYTES_MAX: usize = 1 << 20;
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Request {
-    /// If a run with this selection is in progress, the response has that run and no plan.
-    Start {
-        selection: Selection,
-        timeout_seconds: u64,
-        dry_run: bool,
-    },
-    Resume,
-    Cancel,
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&STATUS, overview);
+    router.json(&PROBE, overview);
+    router.reply(&CHANGE, |call| change_on_leader(call, true));
+    router.reply(&FORWARDED, |call| change_on_leader(call, false));
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Overview {
-    pub run: Option<Run>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub plan: Option<Plan>,
-    /// The current or next opening of the maintenance window.
-    pub window: Option<std::ops::Range<Timestamp>>,
-}
-
-pub(crate) async fn handle(server: &ServerState, request: http::Request<Body>) -> Result<Response, Status> {
-    let unavailable = |error| Status::service_unavailable(format!("{error:#}"));
+async fn ensure_started(server: &ServerState) -> Result<(), Status> {
     if !server.finishes_starting().await {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
+    Ok(())
+}
 
-    let (head, body) = request.into_parts();
+async fn overview(Call { server, .. }: Call<()>) -> Result<Overview, Status> {
+    ensure_started(&server).await?;
+
+    let (run, _) = stored::read(&server).await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
+    Ok(Overview { run, plan: None, window: unattended::opening(&server) })
+}
+
+async fn change_on_leader(
+    Call { server, request, .. }: Call<Request>,
+    may_forward: bool,
+) -> Result<Reply<Overview>, Status> {
+    ensure_started(&server).await?;
+
     let leadership = server.store.leadership().borrow().clone();
+    if leadership.is_leader() {
+        return Ok(Reply::json(&change(&server, &request, leadership.term).await.map_err(conflict)?));
+    }
 
-    match (head.method, head.uri.path()) {
-        (Method::GET, PATH) | (Method::POST, survey::PROBE) => {
-            let (run, _) = stored::read(server).await.map_err(unavailable)?;
-            Ok(Json(Overview { run, plan: None, window: unattended::opening(server) }).into_response())
-        }
-        (Method::POST, PATH | FORWARDED) if leadership.is_leader() => {
-            let body =
-                to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
-            let request = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
-
-            let overview = change(server, &request, leadership.term).await;
-            Ok(Json(overview.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?).into_response())
-        }
-        (Method::POST, path @ (PATH | FORWARDED)) => {
-            let leader = server.store.members().into_iter().find(|member| Some(member.id) == leadership.leader);
-            let leader = leader.filter(|_| path == PATH).context("the servers are electing a leader; try again");
-            relay::to_server(server, &leader.map_err(unavailable)?.name, survey::USER, FORWARDED, body).await
-        }
-        _ => Err(Status::no_such_resource()),
+    match server.store.members().into_iter().find(|member| Some(member.id) == leadership.leader) {
+        Some(leader) if may_forward => relay::request(&server, &leader.name, survey::USER, &FORWARDED, &request).await,
+        _ => Err(Status::service_unavailable("the servers are electing a leader; try again")),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Decides the next action for the machine whose turn it is. Every action can be repeated, by any leader.
 
-use super::record::{Cancel, Step};
+use skiff_routes::reboot::{Cancel, Step};
 
 /// The boot in which the machine's agent responds, compared with the one that the run is to end.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -51,7 +51,7 @@ pub fn next(step: Step, facts: &Facts) -> Action {
         Step::Rebooting => rebooting(facts),
         Step::Settling if facts.cancel.is_some() => Action::Enter(Step::Done),
         Step::Settling => facts.unfinished.clone().map_or(Action::Enter(Step::Done), Action::Wait),
-        Step::Done | Step::Skipped | Step::Abandoned => Action::Enter(step),
+        Step::Done | Step::Skipped | Step::Abandoned | Step::Unknown => Action::Enter(step),
     };
 
     match action {

@@ -1,23 +1,11 @@
 //! Selects the machines of a run, and describes what their reboots will interrupt.
 
-use super::pods::{self, PlannedMachine};
-use super::record::{History, Machine, Run, Selection};
+use super::pods;
 use super::survey::{self, Statuses};
 use crate::ServerState;
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use skiff_routes::reboot::{History, Machine, Plan, Run, Selection};
 use std::collections::BTreeMap;
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Plan {
-    /// In the expected order.
-    pub machines: Vec<PlannedMachine>,
-    /// The machines that are left out, each with the reason.
-    pub notes: Vec<String>,
-    /// How long the cluster's last reboot took.
-    pub reboot_seconds: Option<u64>,
-}
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Choice {

@@ -1,32 +1,16 @@
 //! What a reboot does to a machine's pods, and whether they have recovered from it.
 
-use serde::{Deserialize, Serialize};
 use skiff_json::json;
 use skiff_objects::selector::LabelSelector;
 use skiff_reconcile::failover::Wait;
 use skiff_reconcile::moves::{Departure, departure_for_reboot};
+use skiff_routes::reboot::PlannedMachine;
 use skiff_view::{Identity, Key, Pod, View};
 use std::collections::BTreeMap;
 
 /// The taints that outlast a cordon or a reboot by a moment.
 const PASSING_TAINTS: [&str; 3] =
     ["node.kubernetes.io/unschedulable", "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct PlannedMachine {
-    pub name: String,
-    /// The number of pods that move without an interruption.
-    pub replaced: usize,
-    /// The pods that stop before they start on another node.
-    pub restarted: Vec<String>,
-    /// What is down for as long as the machine, each with the reason.
-    pub interrupted: Vec<String>,
-    /// The pods that no controller starts again.
-    pub lost: Vec<String>,
-    /// What else a user would not expect, each as a sentence.
-    pub warnings: Vec<String>,
-}
 
 fn running<'v>(view: &'v View, node: &'v str) -> impl Iterator<Item = (&'v Key, &'v Pod)> {
     view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting()).map(|(key, pod)| (key, &**pod))

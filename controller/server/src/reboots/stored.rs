@@ -1,12 +1,13 @@
 //! The latest run in the store. Its key is outside the API's, so only administrators reach it.
 
-use super::record::{Run, Stop};
 use crate::ServerState;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
+use skiff_routes::reboot::{Run, Step, Stop};
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
 
 const KEY: &str = "/skiff/cluster/reboot";
+const LATER_RELEASE: &str = "the state of reboots is from a later release; upgrade this server";
 
 /// Returns the run with the revision of its last change, which is 0 if there has been none.
 pub async fn read(server: &ServerState) -> Result<(Option<Run>, Revision)> {
@@ -14,8 +15,9 @@ pub async fn read(server: &ServerState) -> Result<(Option<Run>, Revision)> {
     let found = server.store.range(request).await.context("reading the state of reboots")?.kvs.pop();
     let Some(found) = found else { return Ok((None, 0)) };
 
-    let run = skiff_json::from_slice(&found.value);
-    Ok((Some(run.context("the state of reboots is from a later release; upgrade this server")?), found.mod_revision))
+    let run: Run = skiff_json::from_slice(&found.value).context(LATER_RELEASE)?;
+    ensure!(run.machines.iter().all(|machine| machine.step != Step::Unknown), LATER_RELEASE);
+    Ok((Some(run), found.mod_revision))
 }
 
 /// Returns false if the run has changed since `revision`. Fails in another term than `term`.

@@ -11,14 +11,13 @@ use k8s_openapi::api::core::v1::Node;
 use serde::Deserialize;
 use skiff_api::kinds;
 use skiff_reconcile::is_node_ready;
+use skiff_routes::reboot::PROBE;
 use skiff_types::{pod_moves, suspicion};
 use skiff_view::{Key, View};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A server that is ready, and has caught up with the leader, responds with 200.
-pub const PROBE: &str = "/skiff/admin/reboot/probe";
 pub const USER: &str = "system:skiff-reboot";
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,7 +114,7 @@ async fn probe(server: &ServerState, name: &str) -> ServerHealth {
         return ServerHealth::Well;
     }
 
-    match timeout(SERVER_TIMEOUT, relay::to_server(server, name, USER, PROBE, Body::empty())).await {
+    match timeout(SERVER_TIMEOUT, relay::request(server, name, USER, &PROBE, &())).await {
         Ok(Ok(response)) if response.status().is_success() => ServerHealth::Well,
         Ok(Ok(response)) if response.status() == StatusCode::NOT_FOUND => ServerHealth::Older,
         _ => ServerHealth::Down,

@@ -1,6 +1,5 @@
 //! The leader's task that advances the stored run. Without a run or a maintenance window, it has no timer.
 
-use super::record::{Run, Step};
 use super::spreading::Spreading;
 use super::stored;
 use super::turn::Turn;
@@ -10,6 +9,7 @@ use crate::state::Leader;
 use anyhow::Result;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
+use skiff_routes::reboot::{Run, Step};
 use std::time::Duration;
 
 const RUN_INTERVAL: Duration = Duration::from_millis(300);

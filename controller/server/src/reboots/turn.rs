@@ -1,7 +1,6 @@
 //! Carries out one step of one machine's turn: observes, decides, and acts.
 
 use super::decide::{self, Action, Boot, Facts};
-use super::record::{Cancel, Machine, Run, Selection, Step, Stop};
 use super::{pods, survey, unattended};
 use crate::{ServerState, storage};
 use anyhow::{Context as _, Result};
@@ -11,6 +10,7 @@ use skiff_api::kinds;
 use skiff_apiserver::{Client, DeleteOptions, PatchType};
 use skiff_json::json;
 use skiff_reconcile::moves::{Drain, Immovable};
+use skiff_routes::reboot::{Cancel, Machine, Run, Selection, Step, Stop};
 use skiff_view::Pod;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Starts a run for the machines that need a reboot, while the maintenance window is open.
 
-use super::record::{History, Run, Selection};
 use super::window::Window;
 use super::{plan, survey};
 use crate::ServerState;
 use crate::messaging::events;
 use jiff::Timestamp;
+use skiff_routes::reboot::{History, Run, Selection};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;

@@ -5,12 +5,12 @@ use super::in_use;
 use super::local::LocalCopy;
 use crate::config::flags::{REBOOT_WINDOW, SETTINGS, VIRTUAL_IP, Values};
 use crate::messaging::events;
+use crate::messaging::router::Router;
 use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
-use axum::response::{IntoResponse as _, Response};
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
-use skiff_json::json;
+use skiff_routes::settings::{GET, Settings};
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,8 +184,11 @@ pub async fn offer(server: &ServerState) -> anyhow::Result<Values> {
     Ok(decide::cluster_values(&current(server).await?, &server.options.settings.flags))
 }
 
-/// Serves `/skiff/admin/settings`: the cluster's values, and where this server differs from them.
-pub async fn handle(server: &ServerState) -> Result<Response, Status> {
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&GET, async |call| report(&call.server).await);
+}
+
+async fn report(server: &ServerState) -> Result<Settings, Status> {
     if !server.finishes_starting().await {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
@@ -195,5 +198,5 @@ pub async fn handle(server: &ServerState) -> Result<Response, Status> {
     let mut values = settings.flags.defaults.clone();
     values.extend(decide::cluster_values(&record, &settings.flags).into_iter().filter(|(_, list)| !list.is_empty()));
     let problems = decide::differences(&record, &settings.running, &settings.flags);
-    Ok(axum::Json(json!({"settings": values, "problems": problems})).into_response())
+    Ok(Settings { settings: values, problems })
 }

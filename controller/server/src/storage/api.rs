@@ -2,39 +2,23 @@
 
 use super::{guards, machines, one_network, stored};
 use crate::ServerState;
+use crate::messaging::response::conflict;
+use crate::messaging::router::Router;
 use crate::volumes::check_servers;
 use anyhow::{Result, anyhow, bail, ensure};
-use axum::Json;
-use axum::body::{Body, to_bytes};
-use axum::response::{IntoResponse as _, Response};
 use futures_util::future::try_join_all;
-use http::Method;
-use skiff_json::json;
+use skiff_routes::storage::{CHANGE, STATUS};
 use skiff_storage::observed::{DELETED, TEMPORARY, TRASH, even_capacity_bytes};
-use skiff_storage::request::{Machine, PATH, Request};
+use skiff_storage::request::{Machine, Request};
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status, size};
 use skiff_storage_controller::{World, edit, status};
 use skiff_types::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
 use skiff_view::claims::claim_of;
 
-const REQUEST_BYTES_MAX: usize = 1 << 20;
-
-pub(crate) async fn handle(server: &ServerState, request: http::Request<Body>) -> Result<Response, skiff_api::Status> {
-    let response = match *request.method() {
-        _ if request.uri().path() != PATH => return Err(skiff_api::Status::no_such_resource()),
-        Method::GET => current_status(server).await.map(|status| json!(status)),
-        Method::POST => {
-            let body = to_bytes(request.into_body(), REQUEST_BYTES_MAX).await.map_err(anyhow::Error::from);
-            let request = body.and_then(|body| Ok(skiff_json::from_slice(&body)?));
-            let request = request.map_err(|error| skiff_api::Status::bad_request(error.to_string()))?;
-            Box::pin(change(server, request)).await.map(|lines| json!(lines))
-        }
-        _ => return Err(skiff_api::Status::no_such_resource()),
-    };
-
-    let response = response.map_err(|error| skiff_api::Status::failure(409, "Conflict", format!("{error:#}")))?;
-    Ok(Json(response).into_response())
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&STATUS, async |call| current_status(&call.server).await.map_err(conflict));
+    router.json(&CHANGE, async |call| Box::pin(change(&call.server, call.request)).await.map_err(conflict));
 }
 
 async fn current_status(server: &ServerState) -> Result<Status> {
@@ -110,7 +94,7 @@ async fn enable(
         current.as_ref().is_none_or(|spec| spec.phase != Phase::Disabling),
         "replicated storage is still being disabled; see `skiff storage status`"
     );
-    check_servers(server, PATH).await?;
+    check_servers(server, &CHANGE).await?;
 
     let mut live = machines::node_names(server);
     live.retain(|node| machines::is_live(server, node));

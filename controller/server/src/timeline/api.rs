@@ -1,28 +1,21 @@
-//! Serves `GET /skiff/timeline` and `GET /skiff/servers`, limited to what the requester may list in the API.
-//!
-//! With `watch=true`, the timeline's response is a line with a report, and then another for each change.
+//! Serves the timeline and the servers' progress, limited to what the requester may list in the API.
 
 use super::servers::ServerProbe;
 use super::stored::{self, now_ms};
 use crate::ServerState;
-use crate::messaging::response::error_response;
-use axum::Json;
+use crate::messaging::response::Reply;
+use crate::messaging::router::{Call, Router};
 use axum::body::Body;
-use axum::extract::Query;
-use axum::response::{IntoResponse as _, Response};
-use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
-use http::header::CONTENT_TYPE;
-use http::{Method, Request, Uri};
 use skiff_api::status::Status;
-use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use skiff_apiserver::{Permission, PermissionCheck};
+use skiff_routes::timeline::{Filter, REPORT, Report};
 use skiff_store::Watcher;
-use skiff_timeline::{PATH, Report};
+use skiff_timeline::IncidentTraffic as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SERVERS: &str = "/skiff/servers";
 /// Until this long after its last Ingress counts, an incident's rates may not be stored yet.
 const STORE_DELAY_MS: i64 = 2000;
 /// A watch sends the rates that are not stored yet this often.
@@ -30,19 +23,14 @@ const RATES_PERIOD: Duration = Duration::from_millis(250);
 /// A watch then ends. The next one authenticates again, and omits the incidents that were removed.
 const WATCH_TIME: Duration = Duration::from_secs(60);
 
-pub fn service(server: &Arc<ServerState>) -> Service {
-    Service(Arc::new(TimelineService(server.clone(), Arc::default())))
-}
+pub(crate) fn routes(router: &mut Router) {
+    router.reply(&REPORT, timeline);
 
-struct TimelineService(Arc<ServerState>, Arc<ServerProbe>);
-
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct Filter {
-    /// Empty for all namespaces.
-    namespace: String,
-    after: u64,
-    watch: bool,
+    let probe = Arc::new(ServerProbe::default());
+    router.json(&skiff_routes::members::PROGRESS, move |call| {
+        let probe = probe.clone();
+        async move { Ok(probe.report(&call.server).await) }
+    });
 }
 
 fn list_permission(group: &str, resource: &str, namespace: &str) -> Permission {
@@ -52,41 +40,11 @@ fn list_permission(group: &str, resource: &str, namespace: &str) -> Permission {
     Permission { verb: "list".into(), group, resource, namespace, ..Permission::default() }
 }
 
-impl ExtraService for TimelineService {
-    fn handles(&self, path: &str) -> bool {
-        path == PATH || path == SERVERS
-    }
-
-    /// The timeline's permissions depend on the query.
-    fn required_permission(&self, _: &Method, path: &str) -> Option<Permission> {
-        (path == SERVERS).then(|| list_permission("", "nodes", ""))
-    }
-
-    fn error_response(&self, status: &Status) -> Response {
-        error_response(status)
-    }
-
-    fn handle(&self, request: Request<Body>, permission_check: PermissionCheck) -> BoxFuture<'static, Response> {
-        let server = self.0.clone();
-        let probe = self.1.clone();
-        let (request, _) = request.into_parts();
-
-        Box::pin(async move {
-            let response = match (request.method, request.uri.path()) {
-                (Method::GET, SERVERS) => Ok(Json(probe.report(&server).await).into_response()),
-                (Method::GET, _) => timeline(server, &request.uri, permission_check).await,
-                _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
-            };
-            response.unwrap_or_else(|status| error_response(&status))
-        })
-    }
-}
-
-async fn timeline(server: Arc<ServerState>, uri: &Uri, permission_check: PermissionCheck) -> Result<Response, Status> {
-    let Query(filter) = Query::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?;
+async fn timeline(call: Call<Filter>) -> Result<Reply<Report>, Status> {
+    let Call { server, request: filter, may: permission_check, .. } = call;
     let mut reader = ReportReader { server, filter, permission_check, has_unstored_rates: false };
     if !reader.filter.watch {
-        return Ok(Json(reader.read().await?).into_response());
+        return Ok(Reply::json(&reader.read().await?));
     }
 
     let changes =
@@ -98,7 +56,7 @@ async fn timeline(server: Arc<ServerState>, uri: &Uri, permission_check: Permiss
 
     let reports = stream::iter([first]).chain(updates.take_until(sleep(WATCH_TIME)));
     let lines = reports.map(|report| skiff_json::to_string(&report).map(|json| json + "\n"));
-    Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
+    Ok(Reply::stream("application/json", Body::from_stream(lines)))
 }
 
 /// Reads one request's reports. Each has the incidents that changed since the one before.

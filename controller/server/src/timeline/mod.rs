@@ -6,5 +6,5 @@ mod record;
 mod servers;
 mod stored;
 
-pub use api::service;
+pub(crate) use api::routes;
 pub use record::run;

@@ -3,8 +3,8 @@
 use crate::ServerState;
 use crate::membership::members;
 use skiff_client::grpc;
-use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
+use skiff_routes::members::{Progress, Role, ServerProgress};
 use skiff_store::{Member, MemberId};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ pub struct ServerProbe(tokio::sync::Mutex<Cache>);
 struct Cache {
     /// Connections to the servers that responded, by address.
     channels: HashMap<String, Channel>,
-    last: Option<(Instant, Value)>,
+    last: Option<(Instant, Progress)>,
 }
 
 enum Probed {
@@ -33,7 +33,7 @@ enum Probed {
 }
 
 impl ServerProbe {
-    pub async fn report(&self, server: &ServerState) -> Value {
+    pub async fn report(&self, server: &ServerState) -> Progress {
         let mut cache = self.0.lock().await;
         if let Some((_, report)) = cache.last.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TIME) {
             return report.clone();
@@ -55,7 +55,7 @@ impl ServerProbe {
             servers.push(describe(member, &probed, leadership.leader, committed));
         }
 
-        let report = json!({"term": leadership.term, "servers": servers});
+        let report = Progress { term: leadership.term, servers };
         cache.last = Some((Instant::now(), report.clone()));
         report
     }
@@ -80,17 +80,24 @@ async fn probe(server: &ServerState, member: &Member, channel: Option<Channel>) 
     }
 }
 
-fn describe(member: &Member, probed: &Probed, leader: Option<MemberId>, committed: u64) -> Value {
+fn describe(member: &Member, probed: &Probed, leader: Option<MemberId>, committed: u64) -> ServerProgress {
     let is_up = !matches!(probed, Probed::Down);
     let role = match member.learner {
-        true => "learner",
-        false if is_up && Some(member.id) == leader => "leader",
-        false => "voter",
+        true => Role::Learner,
+        false if is_up && Some(member.id) == leader => Role::Leader,
+        false => Role::Voter,
     };
     let (lag, version) = match probed {
         Probed::At(progress) => (Some(committed.saturating_sub(progress.applied_index)), progress.version.as_str()),
         Probed::Up | Probed::Down => (None, ""),
     };
 
-    json!({"name": member.name, "address": member.client_addr, "role": role, "up": is_up, "lag": lag, "version": version})
+    ServerProgress {
+        name: member.name.clone(),
+        address: member.client_addr.clone(),
+        role,
+        up: is_up,
+        lag,
+        version: version.into(),
+    }
 }

@@ -2,8 +2,9 @@
 
 use crate::ServerState;
 use skiff_fleet::traffic::BUCKET_MS;
+use skiff_routes::timeline::Incident;
 use skiff_store::{Error, KeyRange, Op, RangeRequest, Txn, WatchError, WatchRequest, Watcher};
-use skiff_timeline::{Incident, TrafficSource, Write};
+use skiff_timeline::{TrafficSource, Write};
 
 /// Followed by the incident's ID. It is outside the API's keys, so older servers ignore it.
 const KEYS: &str = "/skiff/timeline/";
@@ -18,8 +19,9 @@ pub async fn read(server: &ServerState, after: u64) -> Result<(u64, Vec<(u64, In
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
     let response = server.store.range(request).await?;
     let changed = response.kvs.iter().filter(|record| record.mod_revision > after);
-    let decoded = changed.filter_map(|record| Some((record.mod_revision, skiff_json::from_slice(&record.value).ok()?)));
-    Ok((response.revision, decoded.collect()))
+    let decoded = changed
+        .filter_map(|record| Some((record.mod_revision, skiff_json::from_slice::<Incident>(&record.value).ok()?)));
+    Ok((response.revision, decoded.filter(|(_, incident)| !incident.is_from_newer_release()).collect()))
 }
 
 /// Watches for future changes of the incidents.

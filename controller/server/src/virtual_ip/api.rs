@@ -1,46 +1,15 @@
 //! Serves the cluster's addresses to any authenticated client. It needs no quorum.
 
 use crate::ServerState;
-use crate::messaging::response::error_response;
-use axum::body::Body;
-use axum::response::{IntoResponse as _, Response};
-use futures_util::future::BoxFuture;
-use http::{Method, Request};
-use skiff_api::status::Status;
-use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
-use skiff_client::addresses::{ClusterAddresses, PATH, VirtualIpStatus};
+use crate::messaging::router::{Call, Router};
+use skiff_routes::addresses::{ClusterAddresses, VirtualIpStatus};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-pub fn service(server: &Arc<ServerState>) -> Service {
-    Service(Arc::new(AddressService(server.clone())))
-}
-
-struct AddressService(Arc<ServerState>);
-
-impl ExtraService for AddressService {
-    fn handles(&self, path: &str) -> bool {
-        path == PATH
-    }
-
-    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
-        None
-    }
-
-    fn error_response(&self, status: &Status) -> Response {
-        error_response(status)
-    }
-
-    fn handle(&self, request: Request<Body>, _: PermissionCheck) -> BoxFuture<'static, Response> {
-        let server = &self.0;
-        let response = if request.method() == Method::GET {
-            let virtual_ip = server.virtual_ip.get().map(|ip| status(server, ip));
-            axum::Json(ClusterAddresses { servers: server.servers(), virtual_ip }).into_response()
-        } else {
-            error_response(&Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET"))
-        };
-        Box::pin(std::future::ready(response))
-    }
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&skiff_routes::addresses::GET, async |Call { server, .. }| {
+        let virtual_ip = server.virtual_ip.get().map(|ip| status(&server, ip));
+        Ok(ClusterAddresses { servers: server.servers(), virtual_ip })
+    });
 }
 
 pub fn status(server: &ServerState, ip: IpAddr) -> VirtualIpStatus {

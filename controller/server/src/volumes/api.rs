@@ -1,17 +1,17 @@
-//! Serves `POST` below [`PATH`]: `move`, `cancel`, `replicated-trash` and `replicated-undelete`, and a node's
-//! `survey/NODE`, `undelete/NODE`, `restore/NODE`, `replicated/NODE`, `folder/NODE` and `upload/NODE/COPY`.
+//! Starts and cancels moves of volumes, and passes the other requests about volumes on to nodes.
 
 use super::{mover, node, stored};
 use crate::ServerState;
 use crate::messaging::relay;
+use crate::messaging::response::{Reply, conflict};
+use crate::messaging::router::{Call, Router};
 use anyhow::{Context as _, bail, ensure};
-use axum::Json;
-use axum::body::{Body, to_bytes};
-use axum::response::{IntoResponse as _, Response};
-use http::{Method, Request, StatusCode};
-use serde::{Deserialize, Serialize};
+use axum::body::Body;
+use http::{Request, StatusCode};
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_routes::volumes::{self, MoveRequest};
+use skiff_routes::{Empty, Route};
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::volume_classes::Class;
 use skiff_types::volume_moves::{Amount, Move, MovedVolume, Phase, Survey, is_restoring};
@@ -19,61 +19,53 @@ use skiff_view::{Key, View};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub const PATH: &str = "/skiff/admin/volumes";
-const REQUEST_BYTES_MAX: usize = 1 << 20;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The response is the stored [`Move`].
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct MoveRequest {
-    /// PersistentVolumes of one node.
-    pub volumes: Vec<String>,
-    /// Empty for a move to the class `replicated`.
-    pub to: String,
-    /// The new class of a single volume.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub class: Option<Class>,
-    pub dry_run: bool,
+pub(crate) fn routes(router: &mut Router) {
+    router
+        .json(&volumes::MOVE, async |call| start(&call.server, call.request).await.map_err(conflict))
+        .on_malformed(malformed);
+    router
+        .json(&volumes::CANCEL, async |call| cancel(&call.server, &call.request).await.map_err(conflict))
+        .on_malformed(malformed);
+    router.opaque(&volumes::PROBE, async |_| Err(Status::no_such_resource()));
+    router.upload(&volumes::UPLOAD, upload);
+
+    router.opaque(&volumes::SURVEY, |call| call_node(call, "/volumes/survey"));
+    router.opaque(&volumes::UNDELETE, |call| call_node(call, "/volumes/undelete"));
+    router.opaque(&volumes::RESTORE, |call| call_node(call, "/volumes/restore"));
+    router.opaque(&volumes::FOLDER, |call| call_node(call, "/volumes/folder"));
+    router.opaque(&volumes::REPLICATED, |call| call_node(call, "/volumes/replicated"));
+    router.opaque(&volumes::REPLICATED_TRASH, |call| call_storage(call, "/volumes/replicated-trash"));
+    router.opaque(&volumes::REPLICATED_UNDELETE, |call| call_storage(call, "/volumes/replicated-undelete"));
 }
 
-pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Result<Response, Status> {
-    let (head, body) = request.into_parts();
-    if head.method != Method::POST {
-        return Err(Status::no_such_resource());
+/// JSON of another shape gets the same status as on the routes that a node serves.
+fn malformed(error: &skiff_json::Error) -> Status {
+    if error.is_data() {
+        Status::failure(409, "Conflict", error.to_string())
+    } else {
+        Status::bad_request(error.to_string())
     }
-
-    let conflict = |error| Status::failure(409, "Conflict", format!("{error:#}"));
-    let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
-    if let Some((node, copy)) = path.strip_prefix("/upload/").and_then(|rest| rest.split_once('/')) {
-        return Ok(Json(upload(server, node, copy, body).await.map_err(conflict)?).into_response());
-    }
-
-    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
-    let body: Value = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
-
-    let response = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", action @ ("survey" | "undelete" | "restore" | "replicated" | "folder"), node] => {
-            node::call(server, node, &format!("/volumes/{action}"), &body).await
-        }
-        ["", action @ ("replicated-trash" | "replicated-undelete")] => call_storage(server, action, &body).await,
-        ["", "move"] => start(server, body).await,
-        ["", "cancel"] => cancel(server, body.as_str().unwrap_or_default()).await,
-        _ => return Err(Status::no_such_resource()),
-    };
-    let response = response.map_err(conflict)?;
-    Ok(Json(response).into_response())
 }
 
-async fn call_storage(server: &ServerState, action: &str, body: &Value) -> anyhow::Result<Value> {
-    let machine = node::storage_machine(server, &server.view.read(), "")?;
-    node::call(server, &machine, &format!("/volumes/{action}"), body).await
+async fn call_node(call: Call<Value, String>, path: &'static str) -> Result<Value, Status> {
+    node::call(&call.server, &call.parameters, path, &call.request).await.map_err(conflict)
 }
 
-/// Streams a volume from a backup to its node.
-async fn upload(server: &ServerState, node: &str, copy: &str, body: Body) -> anyhow::Result<Value> {
-    let request = Request::post(format!("/restores/{copy}")).body(body)?;
-    node::while_alive(server, node, node::send(server, node, request)).await.map(|_| json!({}))
+async fn call_storage(Call { server, request, .. }: Call<Value>, path: &'static str) -> Result<Value, Status> {
+    let machine = node::storage_machine(&server, &server.view.read(), "").map_err(conflict)?;
+    node::call(&server, &machine, path, &request).await.map_err(conflict)
+}
+
+async fn upload(call: Call<Body, (String, String)>) -> Result<Reply<Empty>, Status> {
+    let Call { server, parameters: (node, copy), request: body, .. } = call;
+    let request = Request::post(format!("/restores/{copy}")).body(body).map_err(|error| conflict(error.into()))?;
+
+    node::while_alive(&server, &node, node::send(&server, &node, request))
+        .await
+        .map(|_| Reply::json(&Empty {}))
+        .map_err(conflict)
 }
 
 async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {
@@ -82,8 +74,7 @@ async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {
 }
 
 /// Checks everything that can be known beforehand, and stores the move for the leader.
-async fn start(server: &ServerState, body: Value) -> anyhow::Result<Value> {
-    let request: MoveRequest = skiff_json::from_value(body)?;
+async fn start(server: &ServerState, request: MoveRequest) -> anyhow::Result<Move> {
     let view = current_view(server).await?;
     let mut moving = match request.class {
         Some(class) => describe_class_change(server, &view, &request, class)?,
@@ -95,14 +86,14 @@ async fn start(server: &ServerState, body: Value) -> anyhow::Result<Value> {
         bail!("a move of {} to {} has not ended; see `skiff volume ls`", other.volumes[0], other.destination());
     }
 
-    check_servers(server, PATH).await?;
+    check_servers(server, &volumes::PROBE).await?;
     check_nodes(server, &moving).await?;
     mover::evict_pods(&server.client()?, &view, &moving, true).await?;
 
     if !request.dry_run {
         store_new(server, &mut moving).await?;
     }
-    Ok(json!(moving))
+    Ok(moving)
 }
 
 fn describe(view: &View, names: &[String], to: &str) -> anyhow::Result<Move> {
@@ -186,10 +177,10 @@ async fn store_new(server: &ServerState, moving: &mut Move) -> anyhow::Result<()
     .await
 }
 
-/// Fails if a server does not know this path. As the leader, it would leave the work where it is.
-pub(crate) async fn check_servers(server: &ServerState, path: &str) -> anyhow::Result<()> {
+/// Fails if a server does not know this route. As the leader, it would leave the work where it is.
+pub(crate) async fn check_servers<Q, R>(server: &ServerState, route: &Route<Q, R>) -> anyhow::Result<()> {
     for member in server.store.members().iter().filter(|member| member.id != server.store.id()) {
-        let probe = relay::to_server(server, &member.name, "system:skiff-volumes", path, Body::empty());
+        let probe = relay::upload(server, &member.name, "system:skiff-volumes", route, Body::empty());
         if let Ok(Ok(response)) = tokio::time::timeout(SERVER_TIMEOUT, probe).await {
             // This release rejects the empty body instead.
             let is_older = response.status() == StatusCode::NOT_FOUND;
@@ -224,14 +215,14 @@ async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> 
 }
 
 /// Rolls back a volume's move. If none is stored, as after a restore of the cluster, it still ends the node's hold.
-async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Value> {
+async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Move> {
     let view = current_view(server).await?;
     let cancelled = |moving| Move { phase: Phase::RollingBack, error: "the move was cancelled".into(), ..moving };
 
     let Some(active) = active_move(&view, volume) else {
         let mut moving = cancelled(describe(&view, &[volume.to_owned()], "")?);
         store_new(server, &mut moving).await?;
-        return Ok(json!(moving));
+        return Ok(moving);
     };
 
     stored::update(&server.client()?, &active.volumes[0].name, |volume| {
@@ -241,5 +232,5 @@ async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Value> {
         stored::with_state(volume, json!({}), Some(&cancelled(undecided)))
     })
     .await?;
-    Ok(json!(cancelled(active)))
+    Ok(cancelled(active))
 }

@@ -11,6 +11,5 @@ pub(crate) mod node;
 mod stored;
 mod task;
 
-pub use api::{MoveRequest, PATH};
-pub(crate) use api::{check_servers, handle};
+pub(crate) use api::{check_servers, routes};
 pub(crate) use task::run;

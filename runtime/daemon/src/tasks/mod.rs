@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument as _;
 
-pub use status::{TaskState, TaskStatus, metrics, statuses};
+pub use status::{metrics, statuses};
 
 /// The first restart delay. It doubles each time that a task fails within [`STEADY`].
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use crate::metrics::{family, labels};
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
+use skiff_base::reports::{TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,31 +16,6 @@ const ERROR_BYTES_MAX: usize = 2000;
 static RECORDS: Mutex<Vec<Weak<Record>>> = Mutex::new(Vec::new());
 /// Error counts by task name. They outlive the tasks, as a counter must.
 static ERRORS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TaskState {
-    Failing,
-    #[default]
-    #[serde(other)]
-    Running,
-}
-
-/// One task that has neither finished nor been cancelled.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct TaskStatus {
-    pub name: String,
-    /// Distinguishes tasks of the same name.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub subject: String,
-    pub state: TaskState,
-    /// The time for which the task has been in this state.
-    pub seconds_in_state: u64,
-    pub errors: u64,
-    /// Stays set after the task has recovered.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_error: Option<String>,
-}
 
 pub(super) struct Record {
     pub name: &'static str,

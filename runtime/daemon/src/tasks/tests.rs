@@ -3,6 +3,7 @@
 use super::*;
 use anyhow::{Context as _, anyhow};
 use parking_lot::Mutex;
+use skiff_base::reports::{TaskState, TaskStatus};
 use std::future::pending;
 
 /// Each test has its own clock, but the process has one list of tasks. Reading that list expires the errors of all

@@ -14,8 +14,8 @@ mod watchdog;
 use anyhow::{Context as _, bail, ensure};
 use files::{Files, RUNNING, is_same_file};
 use futures_util::Stream;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use skiff_base::reports::MachineStatus;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -25,34 +25,6 @@ pub use watchdog::maybe_run as maybe_run_watchdog;
 
 /// Time for the response to leave before the process restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
-
-/// The response to every request. Other versions of Skiff read it, so fields are only added.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct MachineStatus {
-    pub version: String,
-    /// As in `uname -m`.
-    pub architecture: String,
-    /// The SHA-256 of the running binary.
-    pub sha256: String,
-    /// The SHA-256 of each binary that is ready for a trial.
-    pub staged: Vec<String>,
-    /// The SHA-256 of the binary that the running one replaced, until the upgrade is complete.
-    pub previous: Option<String>,
-    /// The running binary is on trial.
-    pub is_on_trial: bool,
-    /// A watchdog runs: a trial is starting, running or being rolled back.
-    pub is_watched: bool,
-    /// Why the watchdog ended the last trial.
-    pub trial_failure: Option<String>,
-    /// Why the binary cannot be replaced.
-    pub blocker: Option<String>,
-    /// Why the service is not healthy. The server or agent sets this and the following fields.
-    pub problem: Option<String>,
-    pub is_leader: bool,
-    /// The server runs its own agent, which restarts with it.
-    pub has_agent: bool,
-}
 
 /// Handles `status`, `stage/SHA256` (the body is the binary), `try/SHA256/SECONDS`, `confirm/SHA256` or `clean`.
 pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(

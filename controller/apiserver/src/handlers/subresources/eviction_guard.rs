@@ -6,12 +6,9 @@ use crate::handlers::state::State;
 use crate::storage::read::Consistency;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::keys::DRAIN_GUARD;
 use skiff_types::meta;
 use std::time::Duration;
-
-/// The annotation of a guard pod in `kube-system`: why its node must stay online. If it is empty, the controller has
-/// no objection so far, and decides when the node is cordoned.
-pub const DRAIN_GUARD: &str = "skiff.dev/drain-guard";
 
 /// A drain evicts right after its cordon, so a request waits this many intervals for the decision.
 const POLLS_MAX: usize = 40;

@@ -10,12 +10,10 @@ use crate::storage::read::Consistency;
 use jiff::{SignedDuration, Timestamp};
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::keys::REPLACEMENT_PENDING;
 use skiff_types::meta;
 use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use std::time::Duration;
-
-/// The reason in the cause of such a rejection.
-pub const REPLACEMENT_PENDING: &str = "ReplacementPending";
 
 /// A leader of an older release never responds to a request.
 const RESPONSE_MAX: SignedDuration = SignedDuration::from_secs(5);

@@ -2,6 +2,7 @@
 //! the store, and the nodes' states come from heartbeats.
 
 use super::{ClusterCa, REPORTS, STEP};
+use crate::ServerState;
 use crate::state::ca_rotation::{Rotation, Step, waiting};
 use skiff_apiserver::ObjectStore;
 use skiff_fleet::{Heartbeats, NodeApiError};
@@ -16,9 +17,9 @@ const CA_MAP: &str = "kube-root-ca.crt";
 
 #[derive(Clone)]
 pub struct RotationHandler {
-    pub store: ObjectStore,
-    pub view: SharedView,
-    pub heartbeats: Arc<Heartbeats>,
+    store: ObjectStore,
+    view: SharedView,
+    heartbeats: Arc<Heartbeats>,
 }
 
 fn rejected(reason: impl std::fmt::Display) -> NodeApiError {
@@ -30,6 +31,14 @@ fn store_error(error: impl std::fmt::Display) -> NodeApiError {
 }
 
 impl RotationHandler {
+    pub(crate) fn of(server: &ServerState) -> RotationHandler {
+        RotationHandler {
+            store: server.objects.clone(),
+            view: server.view.clone(),
+            heartbeats: server.heartbeats.clone(),
+        }
+    }
+
     /// Advances to the `requested` step, if any, and returns the rotation status. Repeating the current step is a
     /// no-op, so interrupted commands can be retried. `current` is this server's CA.
     pub async fn handle(&self, requested: &str, current: &ClusterCa) -> Result<pb::Rotation, NodeApiError> {

@@ -10,23 +10,18 @@
 mod plan;
 
 use crate::ServerState;
+use crate::messaging::router::Router;
 use anyhow::Context as _;
-use axum::body::Body;
-use axum::response::{IntoResponse as _, Response};
-use http::Request;
 use jiff::Timestamp;
 use plan::KeyPlan;
-use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_apiserver::TokenSigner;
 use skiff_daemon::tasks::TaskResult;
+use skiff_routes::token_keys::{KeyStatus, RETIRE, ROTATE, STATUS};
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
 use skiff_types::meta;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// `GET` returns a [`KeyStatus`], as does `POST` on `/rotate` and on `/retire/ID` below it. `ID` is the key that stays.
-pub const PATH: &str = "/skiff/admin/token-keys";
 
 /// The store key of the plan. It extends that of the CA rotation, a prefix that every release encrypts at rest. With a
 /// prefix of its own, servers of different releases would disagree on what they encrypt.
@@ -35,27 +30,6 @@ const PLAN: &str = "/skiff/authority/step.token-keys";
 const REPORTS: &str = "/skiff/token-keys/servers/";
 /// Polling interval for the plan, which is a local in-memory read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The cluster's keys, by the `kid` of their tokens.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct KeyStatus {
-    pub signing: String,
-    /// When that key started to sign; `None` for the cluster's first key.
-    pub since: Option<String>,
-    /// The key that signs once every server accepts it.
-    pub next: Option<String>,
-    /// Keys that no longer sign, and whose tokens are still valid.
-    pub previous: Vec<String>,
-    /// The servers that have not applied this state yet.
-    pub waiting: Vec<String>,
-}
-
-impl KeyStatus {
-    /// Whether no change is in progress.
-    pub fn is_settled(&self) -> bool {
-        self.next.is_none() && self.waiting.is_empty()
-    }
-}
 
 /// Reads this member's local state.
 fn local_read(range: KeyRange) -> RangeRequest {
@@ -156,20 +130,28 @@ async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyho
     Ok(())
 }
 
-/// Handles an administrator's request.
-pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
-    let method = request.method().as_str();
-    let step = request.uri().path().trim_start_matches(PATH);
-    let failed =
-        |error: anyhow::Error| error.downcast().unwrap_or_else(|error| Status::internal_error(format!("{error:#}")));
-    Ok(axum::Json(perform(&server, method, step).await.map_err(failed)?).into_response())
+pub(crate) fn routes(router: &mut Router) {
+    router.json(&STATUS, |call| respond(call.server, Change::None));
+    router.json(&ROTATE, |call| respond(call.server, Change::Rotate));
+    router.json(&RETIRE, |call| respond(call.server, Change::Retire { retained_key: call.parameters }));
+}
+
+enum Change {
+    None,
+    Rotate,
+    Retire { retained_key: String },
+}
+
+async fn respond(server: Arc<ServerState>, change: Change) -> Result<KeyStatus, Status> {
+    let status = perform(&server, change).await;
+    status.map_err(|error| error.downcast().unwrap_or_else(|error| Status::internal_error(format!("{error:#}"))))
 }
 
 fn conflict(message: impl Into<String>) -> anyhow::Error {
     Status::failure(409, "Conflict", message).into()
 }
 
-async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
+async fn perform(server: &ServerState, change: Change) -> anyhow::Result<KeyStatus> {
     server.store.barrier().await.map_err(skiff_apiserver::store_status)?;
     let (plan, revision) = match read_plan(server).await? {
         Some(stored) => stored,
@@ -177,22 +159,21 @@ async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Resu
     };
     let current = status(server, &plan).await?;
 
-    let next_plan = match (method, step, step.strip_prefix("/retire/")) {
-        ("GET", "", _) => return Ok(current),
+    let next_plan = match change {
+        Change::None => return Ok(current),
         // An interrupted command can be repeated without adding another key.
-        ("POST", "/rotate", _) if plan.next.is_some() => return Ok(current),
-        ("POST", "/rotate", _) => {
+        Change::Rotate if plan.next.is_some() => return Ok(current),
+        Change::Rotate => {
             require_support(server).await?;
             KeyPlan { next: Some(skiff_identity::request(None)?.0), ..plan }
         }
-        ("POST", _, Some(_)) if plan.previous.is_empty() && plan.next.is_none() => return Ok(current),
-        ("POST", _, Some(retained_key)) if current.is_settled() && retained_key == current.signing => {
+        Change::Retire { .. } if plan.previous.is_empty() && plan.next.is_none() => return Ok(current),
+        Change::Retire { retained_key } if current.is_settled() && retained_key == current.signing => {
             KeyPlan { previous: Vec::new(), ..plan }
         }
-        ("POST", _, Some(_)) => {
+        Change::Retire { .. } => {
             return Err(conflict("not every server signs with the new key yet; see `skiff token-key status`"));
         }
-        _ => return Err(Status::failure(404, "NotFound", "unknown path or method").into()),
     };
 
     if !write_plan(server, &next_plan, revision).await? {

@@ -1,6 +1,5 @@
 //! The status of a cluster's backups and the list of its data, from which problems are reported.
 
-use crate::Stored;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,6 +7,28 @@ use std::collections::BTreeMap;
 /// Stand for the registry's images and for the cluster's objects among the names of volumes.
 pub const IMAGES: &str = "_images";
 pub const OBJECTS: &str = "_objects";
+
+/// The next step for a folder whose Node is deleted.
+pub const REPLACE_NODE: &str = "join a machine under the node's name and run `skiff backup restore FILE --volume \
+    NAMESPACE:PATH`, or remove the mount from its services";
+
+/// A backup file or object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Stored {
+    /// A path, or an `s3://` URL.
+    pub location: String,
+    /// The server that has the file. `None` in a bucket, or in a folder that was listed directly.
+    pub server: Option<String>,
+    pub bytes: u64,
+    pub modified: Timestamp,
+}
+
+impl Stored {
+    pub fn name(&self) -> &str {
+        self.location.rsplit('/').next().unwrap_or_default()
+    }
+}
 
 /// What a server's scheduled backups have, and where they go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -76,7 +97,7 @@ impl Copies {
     }
 }
 
-/// The body of `POST /skiff/admin/backup/exported`: a backup that a client has written and read back.
+/// A backup that a client has written and read back.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Export {
     pub copy: GoodCopy,
@@ -173,7 +194,7 @@ impl std::fmt::Display for DataItem {
     }
 }
 
-/// The response of `GET /skiff/admin/backup/status`.
+/// The backups of all servers, and the cluster's data.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterStatus {

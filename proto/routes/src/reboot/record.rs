@@ -76,6 +76,9 @@ pub enum Step {
     Skipped,
     /// The run was cancelled while it was away. It stays cordoned.
     Abandoned,
+    /// A value of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 impl Step {
@@ -108,13 +111,13 @@ impl Stop {
 
 impl Run {
     /// The index of the machine whose turn it is. The leader goes last, so that the leadership moves only once.
-    pub(super) fn current(&self, leader: &str) -> Option<usize> {
+    pub fn current(&self, leader: &str) -> Option<usize> {
         let open = self.machines.iter().enumerate();
         let open = open.filter(|(_, machine)| machine.step.is_active() || machine.step == Step::Pending);
         open.min_by_key(|(_, machine)| (!machine.step.is_active(), machine.name == leader)).map(|(index, _)| index)
     }
 
-    pub(super) fn problem(&self) -> Option<Problem> {
+    pub fn problem(&self) -> Option<Problem> {
         let stop = self.stop.as_ref()?;
         let summary = format!("the reboot of machines has stopped, because {}", stop.summary);
         let problem = Problem::new(

@@ -66,7 +66,7 @@ impl Message {
         }
     }
 
-    pub(crate) fn set_problems<'p>(&mut self, problems: impl ExactSizeIterator<Item = &'p Problem>) {
+    pub fn set_problems<'p>(&mut self, problems: impl ExactSizeIterator<Item = &'p Problem>) {
         self.omitted = problems.len().saturating_sub(PROBLEMS_MAX);
 
         let listed = problems.take(PROBLEMS_MAX).enumerate();
@@ -88,7 +88,7 @@ fn abridge(problem: &Problem, is_detailed: bool) -> Problem {
 }
 
 /// At most `bytes_max` bytes, which end in an ellipsis if the text is longer.
-pub(crate) fn truncated(text: &str, bytes_max: usize) -> String {
+pub fn truncated(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }

@@ -1,9 +1,21 @@
 //! Incidents as they are stored and served. Servers of different versions read each other's, so they only gain fields.
 
+use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
 
-/// `GET` returns a [`Report`]. The query may have `namespace` and `after`, a [`Report::revision`].
-pub const PATH: &str = "/skiff/timeline";
+/// Needs `list` on the pods of the namespace. With [`Filter::watch`], the response is a line with a report, and then
+/// another for each change.
+pub static REPORT: Route<Filter, Report> = Route::query("/skiff/timeline").needs(Right::PerQuery);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Filter {
+    /// Empty for all namespaces.
+    pub namespace: String,
+    /// A [`Report::revision`].
+    pub after: u64,
+    pub watch: bool,
+}
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -25,6 +37,9 @@ pub enum IncidentType {
     Failover,
     Rollout,
     Leader,
+    /// A value of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +52,9 @@ pub enum Outcome {
     Superseded,
     /// The node or the workload was deleted.
     Deleted,
+    /// A value of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -134,6 +152,9 @@ pub enum Step {
     Fence,
     /// Until the new pod's node has blocklisted the volume's previous writer and mounted it.
     Attach,
+    /// A value of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// One step of one or more pods: from the first one's beginning to the last one's end.
@@ -161,7 +182,7 @@ pub struct Rates {
 
 impl Phase {
     /// A clock that was set back gives a duration of zero.
-    pub(crate) fn new(step: Step, from_ms: i64, to_ms: i64) -> Phase {
+    pub fn new(step: Step, from_ms: i64, to_ms: i64) -> Phase {
         let from_ms = from_ms.min(to_ms);
         Phase { step, from_ms, to_ms, longest_ms: to_ms - from_ms, count: 1 }
     }
@@ -194,7 +215,7 @@ impl Workload {
         ordered
     }
 
-    pub(crate) fn add(&mut self, new_phase: Phase) {
+    pub fn add(&mut self, new_phase: Phase) {
         let is_storage = matches!(new_phase.step, Step::Fence | Step::Attach);
         let phases = if is_storage { &mut self.storage_phases } else { &mut self.phases };
 
@@ -212,8 +233,16 @@ impl Workload {
 }
 
 impl Incident {
+    /// Whether it has a value of a newer release, which a server must not write back.
+    pub fn is_from_newer_release(&self) -> bool {
+        let mut phases = self.workloads.iter().flat_map(Workload::all_phases).chain(self.phases.iter().copied());
+        self.r#type == IncidentType::Unknown
+            || self.outcome == Some(Outcome::Unknown)
+            || phases.any(|phase| phase.step == Step::Unknown)
+    }
+
     /// All recorded times, in no order.
-    pub(crate) fn times(&self) -> impl Iterator<Item = i64> {
+    pub fn times(&self) -> impl Iterator<Item = i64> {
         let phases = self.workloads.iter().flat_map(|workload| &workload.phases);
         phases.map(|phase| phase.to_ms).chain([self.detected_ms]).chain(self.end_ms)
     }

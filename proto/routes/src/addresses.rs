@@ -1,8 +1,10 @@
 //! The addresses at which a cluster's API responds, as a server reports them.
 
+use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
 
-pub const PATH: &str = "/skiff/addresses";
+/// It needs no quorum.
+pub static GET: Route<(), ClusterAddresses> = Route::get("/skiff/addresses").needs(Right::Authenticated);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
