@@ -5,7 +5,7 @@ use crate::user_kubeconfig::{self, LISTS, find};
 use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use skiff_client::{Api, MergedKubeconfig};
+use skiff_client::{Api, MergedKubeconfig, ServerList};
 use skiff_json::Value;
 use skiff_types::{base64, meta};
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ impl UserConfig {
     }
 
     /// Returns the file with the entries for `api`, if there is one.
-    fn edit_clusters(&self, api: &Api, edit: &dyn Fn(&mut Value)) -> anyhow::Result<Option<&Path>> {
+    fn edit_clusters(&self, api: &Api, edit: &(dyn Fn(&mut Value) + Sync)) -> anyhow::Result<Option<&Path>> {
         let is_affected =
             |entry: &Value| has_ca(entry, &api.ca) && entry["cluster"]["server"] == format!("https://{}", api.host());
         let change = |config: &mut Value| {

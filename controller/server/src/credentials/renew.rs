@@ -38,7 +38,8 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 
 /// Rewrites the admin kubeconfig when a server joins, leaves or moves.
 pub async fn list_servers_in_kubeconfig(server: Arc<ServerState>) -> TaskResult {
-    let stored = server.files.read("admin.kubeconfig").ok().and_then(|text| skiff_json::from_str(&text).ok());
+    let stored =
+        std::fs::read_to_string(server.files.admin_kubeconfig()).ok().and_then(|text| skiff_json::from_str(&text).ok());
     let mut listed = stored.map(|config: skiff_json::Value| ServerList::of(&config["clusters"][0]["cluster"]));
 
     loop {

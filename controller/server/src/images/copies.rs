@@ -1,9 +1,10 @@
 //! Finds the images that only one server has, which its removal would lose.
 
+use super::catalog;
 use super::replicate::{lookup_on, others};
-use super::{blocking, catalog};
 use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::images::blocking;
 use skiff_api::status::Status;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet::ImageRecord;

@@ -2,8 +2,9 @@
 //! case a source server was unavailable.
 
 use super::catalog::{self, PREFIX};
-use super::{blocking, naming, retained};
+use super::{naming, retained};
 use crate::ServerState;
+use crate::state::images::blocking;
 use anyhow::Context as _;
 use skiff_client::grpc;
 use skiff_daemon::tasks::TaskResult;

@@ -53,7 +53,7 @@ async fn list(Call { server, may, .. }: Call<()>) -> Result<Vec<ImageRecord>, St
 }
 
 async fn reads_in_any_namespace(server: &ServerState, may: &PermissionCheck) -> bool {
-    let permissions: Vec<_> = server.view.current().namespaces.iter().map(|(key, _)| read_in(&key.name)).collect();
+    let permissions: Vec<_> = server.view.read().namespaces.iter().map(|(key, _)| read_in(&key.name)).collect();
     for permission in permissions {
         if may(permission).await {
             return true;

@@ -133,6 +133,12 @@ impl Upload {
             }
         }
 
+        // Progress is a share of the entire image.
+        let referenced: BTreeSet<_> = self.images.iter().flat_map(|image| &image.closure).collect();
+        for digest in referenced.into_iter().filter(|digest| !sent_to.contains_key(digest)) {
+            (self.on_bytes)(self.blobs.blob(digest).map_or(0, |blob| blob.bytes()));
+        }
+
         session.request(&images::PUBLISH, &names).await
     }
 

@@ -1,0 +1,175 @@
+"""Commands reach a cluster past a dead server and through a proxy, and upload only what it lacks and they may."""
+
+import contextlib
+import gzip
+import json
+import random
+import select
+import socket
+import socketserver
+import threading
+
+import pytest
+
+from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, network_of, wait_until, write_image
+from harness.tools import require_variable
+
+LAYER_BYTES = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def cluster(module_bench):
+    cluster = Cluster(module_bench, servers=3, agents=0)
+    cluster.kubectl("create", "namespace", "shop")
+    cluster.pusher = module_bench.dir / "pusher"
+    skiff(cluster, "kubeconfig", "create", "ci", "-nshop", "--clusterrole=skiff:image-pusher", "--file", cluster.pusher)
+    return cluster
+
+
+def skiff(cluster, *arguments, kubeconfig=None, variables=(), **options):
+    """Runs a command on a machine without a cache or a writable home."""
+    variables = ["HOME=/dev/null", f"KUBECONFIG={kubeconfig or cluster.kubeconfig}", *variables]
+    return cluster.bench.run("env", "-i", *variables, BINARY, *arguments, **options)
+
+
+def archive(directory, name, seed):
+    path = directory / "image.tar"
+    write_image(path, name, random.Random(seed).randbytes(LAYER_BYTES))
+    return path
+
+
+def manifests(cluster, **options):
+    listed = json.loads(skiff(cluster, "image", "ls", "-ojson", **options).stdout)
+    return {image["name"]: image["manifest"] for image in listed}
+
+
+class Tunnel(socketserver.BaseRequestHandler):
+    def handle(self):
+        host, port = self.request.recv(4096).split()[1].decode().split(":")
+        with contextlib.suppress(OSError), socket.create_connection((host, int(port))) as target:
+            self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            other = {self.request: target, target: self.request}
+
+            while data := (source := select.select(list(other), [], [])[0][0]).recv(65536):
+                self.server.bytes += len(data)
+                if self.server.bytes > self.server.break_after:
+                    self.server.break_after = float("inf")
+                    return
+                other[source].sendall(data)
+
+
+def layers_sent(cluster, path, break_after=float("inf"), **options):
+    """Imports an archive through a proxy, which counts the bytes, and may break one connection."""
+    with network_of(cluster.bench.pid), socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as proxy:
+        proxy.bytes = 0
+        proxy.break_after = break_after
+        threading.Thread(target=proxy.serve_forever, args=(0.02,)).start()
+        try:
+            variables = [f"HTTPS_PROXY=127.0.0.1:{proxy.server_address[1]}"]
+            skiff(cluster, "image", "import", path, variables=variables, **options)
+        finally:
+            proxy.shutdown()
+
+    return proxy.bytes // LAYER_BYTES
+
+
+def test_an_import_sends_only_layers_that_the_user_cannot_read_there(cluster, tmp_path):
+    assert layers_sent(cluster, archive(tmp_path, "first:1", 1), break_after=LAYER_BYTES // 4) == 1
+    for name in "first:1", "localhost:5000/odd._name:1":
+        assert layers_sent(cluster, archive(tmp_path, name, 1)) == 0
+    assert layers_sent(cluster, archive(tmp_path, "skiff.local/shop/copy:1", 1), kubeconfig=cluster.pusher) == 1
+
+    path = archive(tmp_path, "localhost:5000/compressed:1", 2)
+    path.write_bytes(gzip.compress(path.read_bytes()))
+    assert layers_sent(cluster, path) == 1
+
+
+def test_a_pusher_has_only_the_images_of_its_namespace(cluster, tmp_path):
+    def denial(*arguments):
+        return skiff(cluster, "image", *arguments, kubeconfig=cluster.pusher, check=False).stderr
+
+    own = archive(tmp_path, f"{cluster['s2'].address}:6443/shop/web:1", 3)
+    skiff(cluster, "image", "import", own, kubeconfig=cluster.pusher)
+    listed = manifests(cluster, kubeconfig=cluster.pusher)
+    assert "skiff.local/shop/web:1" in listed and all(name.startswith("skiff.local/shop/") for name in listed)
+
+    for name in IMAGE, "skiff.local/bank/web:1":
+        assert "skiff:image-pusher" in denial("import", archive(tmp_path, name, 3))
+        assert "skiff:image-pusher" in denial("rm", name)
+        assert "skiff:image-puller" in denial("push", name, f"{cluster['s2'].address}:6443/shop/out:1")
+    assert "ClusterRoleBinding" in denial("pull", f"{cluster['s2'].address}:6443/shop/web:1")
+
+    # A digest alone grants no access.
+    foreign = next(manifest for name, manifest in manifests(cluster).items() if name.endswith(IMAGE))
+    request = json.dumps([{"reference": "skiff.local/shop/web:2", "manifest": foreign}])
+    publish = ["create", "--as=ci", "--raw=/skiff/admin/images/publish", "-f-"]
+    assert "lacks a part" in cluster.kubectl(*publish, input=request, check=False).stderr
+
+    skiff(cluster, "image", "rm", "skiff.local/shop/web:1", kubeconfig=cluster.pusher)
+
+
+def test_the_proxy_variable_spares_exceptions_and_a_server_itself(cluster):
+    first = cluster["s1"]
+    with network_of(cluster.bench.pid), socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        proxy = f"https_proxy=http://me:secret@127.0.0.1:{closed.getsockname()[1]}"
+
+        error = skiff(cluster, "get", "nodes", variables=[proxy], check=False).stderr
+        assert "NO_PROXY" in error and "secret" not in error
+        skiff(cluster, "get", "nodes", variables=[proxy, f"NO_PROXY={first.address}/24"])
+        first.run("env", proxy, BINARY, "get", "nodes")
+
+
+def test_a_name_that_the_certificate_lacks_is_explained(cluster, tmp_path):
+    config = json.loads(cluster.kubeconfig.read_text())
+    config["clusters"][0]["cluster"] |= {"tls-server-name": "api.example", "extensions": []}
+    (tmp_path / "config").write_text(json.dumps(config))
+
+    assert "--tls-san api.example" in skiff(cluster, "get", "ns", kubeconfig=tmp_path / "config", check=False).stderr
+
+
+def test_a_kubeconfig_outlives_its_server_without_a_cache(cluster, tmp_path):
+    first = cluster["s1"]
+    source = first.data_dir / "server/admin.kubeconfig"
+    wait_until("the file lists the last server", lambda: cluster["s3"].address in source.read_text())
+    admin = tmp_path / "admin"
+    admin.write_text(source.read_text())
+    server = f"--server=https://{first.address}:6443"
+    cluster.bench.run(KUBECTL, "--kubeconfig", admin, "config", "set-cluster", "skiff", server)
+
+    def check():
+        for kubeconfig in admin, cluster.pusher:
+            wait_until(
+                "the others have a leader", lambda file=kubeconfig: skiff(cluster, "image", "ls", kubeconfig=file)
+            )
+
+    for fault in first.paused, first.partitioned:
+        with fault():
+            check()
+    first.stop()
+    check()
+
+
+@pytest.mark.long
+def test_the_only_server_is_not_waited_for_forever(bench):
+    cluster = Cluster(bench, agents=0)
+
+    with cluster["s1"].paused():
+        assert "timed out after 15 s" in skiff(cluster, "get", "nodes", check=False).stderr
+
+
+@pytest.mark.long
+def test_images_on_a_server_of_the_last_release(bench, tmp_path):
+    release = require_variable("SKIFF_RELEASE_0_4")
+    cluster = Cluster(bench, agents=0, binary=release)
+    path = archive(tmp_path, "web:1", 1)
+    expected = bench.run(release, "image", "import", path, "--kubeconfig", cluster.kubeconfig).stdout
+    before = manifests(cluster)
+
+    skiff(cluster, "image", "rm", "web:1")
+    assert skiff(cluster, "image", "import", path).stdout == expected
+    assert manifests(cluster) == before
+    cluster["s1"].run(BINARY, "run", "--network=none", "--rm", IMAGE, "true")
+
+    skiff(cluster, "kubeconfig", "create", "ci", "--file", tmp_path / "ci")
+    assert "older release" in skiff(cluster, "image", "ls", kubeconfig=tmp_path / "ci", check=False).stderr
