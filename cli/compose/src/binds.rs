@@ -3,7 +3,7 @@
 use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
-use crate::{claims, code_folders, earlier, files};
+use crate::{claims, code_folders, earlier, files, spelling};
 use skiff_folders::{COPIES, is_system_path};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -80,6 +80,7 @@ impl Request<'_> {
         context.result.record.binds.insert(self.key(&context.project.dir), bind.clone());
         context.result.bind_sources.push(self.source.to_owned());
         self.warn_of_volumes_below(context, &bind);
+        self.warn_of_other_spellings(context, &bind);
         Ok(Some(bind))
     }
 
@@ -356,6 +357,20 @@ impl Request<'_> {
         ));
         let path = self.source.file_name().filter(|_| self.source.is_file()).unwrap_or_default().into();
         Place::Volume { claim, path }
+    }
+
+    /// Docker on a Mac gives `./data` and `./Data` the same files, but here each gets a place of its own.
+    fn warn_of_other_spellings(&self, context: &mut Context<'_>, bind: &Bind) {
+        let others = context.result.record.binds.values();
+        let mut with_data = others.filter(|other| other.place != Place::Copy || bind.place != Place::Copy);
+        let Some(other) = with_data.find(|other| spelling::overlap_by_case(self.source, &other.source)) else { return };
+
+        let message = format!(
+            "{} and {} have the same files on this machine, but not in the cluster, where case matters; spell them alike",
+            self.source.display(),
+            other.source.display()
+        );
+        context.warn(message);
     }
 
     fn warn_of_volumes_below(&self, context: &mut Context<'_>, bind: &Bind) {

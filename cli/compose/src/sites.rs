@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 pub const KEY: &str = "x-skiff";
 /// On an Ingress whose host `up` requests before it reports success: its service, which may be in another's pod.
-const SITE_ANNOTATION: &str = "compose.skiff.dev/site";
+pub const SITE_ANNOTATION: &str = "compose.skiff.dev/site";
 const HTTP_PORT: u16 = 80;
 /// Source: RFC 1035, section 2.3.4.
 const HOST_BYTES_MAX: usize = 253;
@@ -20,11 +20,6 @@ const HOST_BYTES_MAX: usize = 253;
 /// Whether an object is an Ingress from `x-skiff`.
 pub fn is_site(object: &Value) -> bool {
     object["kind"] == "Ingress" && meta::annotation(object, SITE_ANNOTATION).is_some()
-}
-
-/// The service that an Ingress from `x-skiff` leads to.
-pub fn site_service(ingress: &Value) -> &str {
-    meta::annotation(ingress, SITE_ANNOTATION).unwrap_or_default()
 }
 
 /// Whether any service of the file has `x-skiff`.

@@ -3,9 +3,11 @@
 use super::restore::{self, Outcome};
 use super::target::Target;
 use super::undo::Entry;
-use super::wait::{Waiter, is_transient};
+use super::wait::Waiter;
+use crate::failure::{self, Failure};
 use crate::polling::Poller;
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{anyhow, ensure};
+use skiff_client::Error;
 use skiff_console::signals::{hung_up, interrupted};
 use skiff_json::Value;
 use skiff_reconcile::deploy::{Goal, revision_resource};
@@ -15,17 +17,24 @@ use std::time::Duration;
 const RETRY_TIME: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The error of a deploy whose objects are all restored.
 #[derive(Debug)]
-pub struct RolledBack(String);
+pub enum DeployError {
+    /// All objects are restored.
+    RolledBack(anyhow::Error),
+    Failed(anyhow::Error),
+}
 
-impl std::fmt::Display for RolledBack {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
+impl From<DeployError> for anyhow::Error {
+    fn from((DeployError::RolledBack(error) | DeployError::Failed(error)): DeployError) -> anyhow::Error {
+        error
     }
 }
 
-impl std::error::Error for RolledBack {}
+impl From<anyhow::Error> for DeployError {
+    fn from(error: anyhow::Error) -> DeployError {
+        DeployError::Failed(error)
+    }
+}
 
 #[derive(Default)]
 pub struct Journal {
@@ -46,7 +55,7 @@ impl Journal {
         waiter: &Waiter<'_>,
         deploy: impl Future<Output = anyhow::Result<()>>,
         before_rollback: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), DeployError> {
         let interrupt = interrupted()?;
         let hangup = hung_up()?;
         let result = tokio::select! {
@@ -67,10 +76,10 @@ impl Journal {
             () = interrupt => Err(anyhow!("interrupted")),
         };
         match result {
-            Ok(report) => Err(RolledBack(format!("{failure:#}\n{report}")).into()),
-            Err(error) => {
-                bail!("{failure:#}\nthe rollback is incomplete: {error:#}\ndeploy the previous files to finish it")
-            }
+            Ok(report) => Err(DeployError::RolledBack(anyhow!("{failure:#}\n{report}"))),
+            Err(error) => Err(DeployError::Failed(anyhow!(
+                "{failure:#}\nthe rollback is incomplete: {error:#}\ndeploy the previous files to finish it"
+            ))),
         }
     }
 
@@ -144,7 +153,11 @@ fn stage(entry: &Entry) -> Stage {
     }
 }
 
-async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyhow::Result<Outcome> {
+async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> failure::Result<Outcome> {
+    let is_transient = |failure: &Failure| match failure.request() {
+        None | Some(Error::AlreadyExists(_)) => true,
+        Some(error) => error.is_transient(),
+    };
     Poller::new(RETRY_INTERVAL, RETRY_TIME).retry(|| restore::undo(waiter, entry, keeps_data), is_transient).await
 }
 

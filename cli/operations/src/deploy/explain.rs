@@ -1,11 +1,10 @@
 //! Adds a pod's last warning and last log lines to the report of a failed deploy.
 
 use super::target::Target;
-use crate::connection::{encode, query};
 use http_body_util::BodyExt as _;
-use skiff_client::Api;
+use skiff_client::kinds::{Event, Pod};
+use skiff_client::{Api, Selector};
 use skiff_reconcile::deploy::Problem;
-use skiff_types::meta;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -14,18 +13,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Omits what it cannot read: a container that never started has no log.
 pub async fn explain(api: &Api, target: &Target, headline: String, problem: Option<&Problem>) -> String {
-    let scope = format!("/api/v1/namespaces/{}", encode(&target.namespace));
     let mut lines = vec![headline];
 
     if let Some(problem) = problem.filter(|problem| !problem.pod.is_empty()) {
-        if let Ok(Ok(Some(warning))) = timeout(TIMEOUT, last_warning(api, &scope, &problem.pod)).await
+        if let Ok(Ok(Some(warning))) = timeout(TIMEOUT, last_warning(api, &target.namespace, &problem.pod)).await
             && !lines[0].contains(&warning)
         {
             lines.push(format!("  last warning: {}", warning.trim_end()));
         }
 
         for previous in ["", "true"] {
-            if let Ok(Ok(log)) = timeout(TIMEOUT, log_tail(api, &scope, problem, previous)).await
+            if let Ok(Ok(log)) = timeout(TIMEOUT, log_tail(api, &target.namespace, problem, previous)).await
                 && has_lines(&log)
             {
                 lines.push(format!("  last log lines of pod {}/{}:", target.namespace, problem.pod));
@@ -47,31 +45,31 @@ fn only_repeats_state(message: &str) -> bool {
     message.starts_with("Error: ")
 }
 
-async fn last_warning(api: &Api, scope: &str, pod: &str) -> anyhow::Result<Option<String>> {
+async fn last_warning(api: &Api, namespace: &str, pod: &str) -> anyhow::Result<Option<String>> {
     let about = format!("involvedObject.name={pod},type=Warning,reason!=BackOff");
-    let events = api.get(&format!("{scope}/events{}", query(&[("fieldSelector", &about)]))).await?;
+    let mut events = api.namespaced::<Event>(namespace).list(&Selector::fields(about)).await?;
 
-    let events = meta::list_at(&events, &["items"]).iter();
-    let informative = events.filter(|event| !only_repeats_state(meta::str_at(event, &["message"])));
-    let last = informative.max_by_key(|event| meta::str_at(event, &["lastTimestamp"]));
-    Ok(last.map(|event| meta::str_at(event, &["message"]).to_owned()))
+    events.retain(|event| !event.message.as_deref().is_some_and(only_repeats_state));
+    let last = events.into_iter().max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+    Ok(last.and_then(|event| event.message))
 }
 
-async fn log_tail(api: &Api, scope: &str, problem: &Problem, previous: &str) -> anyhow::Result<String> {
+async fn log_tail(api: &Api, namespace: &str, problem: &Problem, previous: &str) -> anyhow::Result<String> {
     let options = [
         ("container", problem.container.as_str()),
         ("tailLines", "15"),
         ("limitBytes", "16384"),
         ("previous", previous),
     ];
-    let body = api.stream(&format!("{scope}/pods/{}/log{}", encode(&problem.pod), query(&options)), "*/*").await?;
+    let path = api.namespaced::<Pod>(namespace).subresource("log").path(&problem.pod, &options);
+    let body = api.stream(&path, "*/*").await?;
     Ok(String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_pods::StreamError;
+    use skiff_routes::exec::StreamError;
 
     #[test]
     fn a_nodes_report_of_a_missing_log_is_no_log() {

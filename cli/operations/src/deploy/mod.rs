@@ -6,7 +6,8 @@ mod restore;
 mod target;
 mod undo;
 mod wait;
+mod watches;
 
-pub use atomic::{Journal, RolledBack};
+pub use atomic::{DeployError, Journal};
 pub use target::{Target, TargetKind};
-pub use wait::{SETTLE_TIME, Waiter, is_transient};
+pub use wait::{SETTLE_TIME, Waiter};

@@ -5,17 +5,15 @@ use super::undo::{
     Claim, ClaimsAtRisk, Deletion, Entry, RETENTION, Undo, claims_at_risk, job_to_resume, plan_deletion, plan_undo,
 };
 use super::wait::Waiter;
-use crate::connection::encode;
-use crate::errors::is_missing;
-use crate::polling::Poller;
-use anyhow::{bail, ensure};
-use skiff_client::Api;
+use crate::failure::{During as _, Result};
+use anyhow::anyhow;
+use skiff_client::kinds::PersistentVolumeClaim;
+use skiff_client::{Api, Patch, ResultExt as _, Selector};
 use skiff_json::{Value, json};
 use skiff_reconcile::deploy::edits;
 use skiff_types::meta;
 use std::time::Duration;
 
-const MERGE: &str = "application/merge-patch+json";
 /// Longer than the default grace period, whatever the deploy's timeout.
 const DELETION_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 
@@ -27,7 +25,7 @@ pub enum Outcome {
 }
 
 /// `keeps_data` is whether the rollback has kept another object.
-pub async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyhow::Result<Outcome> {
+pub async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> Result<Outcome> {
     let api = waiter.api;
     let target = &entry.target;
     let live = target.read(api).await?;
@@ -49,34 +47,29 @@ pub async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyho
             if next["spec"][RETENTION] != before["spec"][RETENTION] {
                 waiter.show(&format!("warning: {} gets whenScaled: Retain, so that its new PVCs stay", target.label));
             }
-            api.put(&target.path, &next).await?;
+            target.objects(api).replace(&target.name, &next).await?;
             restore_owners(api, target, before).await
         }
     }
 }
 
-async fn create(api: &Api, target: &Target, mut object: Value, before: &Value) -> anyhow::Result<Outcome> {
+async fn create(api: &Api, target: &Target, mut object: Value, before: &Value) -> Result<Outcome> {
     for key in ["uid", "resourceVersion", "managedFields"] {
         meta::unset(&mut object, key);
     }
 
-    api.post(target.collection(), &object).await?;
+    target.objects(api).create(&object).await?;
     restore_owners(api, target, before).await
 }
 
 /// The rollback's write took ownership of the restored fields, so the next apply could not remove them.
-async fn restore_owners(api: &Api, target: &Target, before: &Value) -> anyhow::Result<Outcome> {
-    api.patch(&target.path, MERGE, &edits::owners_patch(before)).await?;
+async fn restore_owners(api: &Api, target: &Target, before: &Value) -> Result<Outcome> {
+    target.objects(api).patch(&target.name, Patch::Merge(&edits::owners_patch(before))).await?;
     Ok(Outcome::Restored)
 }
 
 /// Reverts the replacement or removal of a Job. One that had finished is not created, which would run it again.
-async fn restore_job(
-    waiter: &Waiter<'_>,
-    target: &Target,
-    before: &Value,
-    live: Option<&Value>,
-) -> anyhow::Result<Outcome> {
+async fn restore_job(waiter: &Waiter<'_>, target: &Target, before: &Value, live: Option<&Value>) -> Result<Outcome> {
     let outcome = match live {
         Some(live) => delete(waiter, target, live).await?,
         None => Outcome::Unchanged,
@@ -87,21 +80,20 @@ async fn restore_job(
     }
 }
 
-async fn read_claims_at_risk(api: &Api, target: &Target) -> anyhow::Result<Vec<Claim>> {
-    let path = match claims_at_risk(target) {
+async fn read_claims_at_risk(api: &Api, target: &Target) -> Result<Vec<Claim>> {
+    let claims = match claims_at_risk(target) {
         ClaimsAtRisk::None => return Ok(Vec::new()),
-        ClaimsAtRisk::InCluster => "/api/v1/persistentvolumeclaims".to_owned(),
-        ClaimsAtRisk::InNamespace(name) => format!("/api/v1/namespaces/{}/persistentvolumeclaims", encode(name)),
+        ClaimsAtRisk::InCluster => api.all::<PersistentVolumeClaim>(),
+        ClaimsAtRisk::InNamespace(name) => api.namespaced(name),
     };
-
-    let list = api.get(&path).await?;
-    Ok(meta::list_at(&list, &["items"]).iter().map(Claim::read).collect())
+    Ok(claims.list(&Selector::ALL).await?.iter().map(Claim::read).collect())
 }
 
-async fn delete(waiter: &Waiter<'_>, target: &Target, live: &Value) -> anyhow::Result<Outcome> {
+async fn delete(waiter: &Waiter<'_>, target: &Target, live: &Value) -> Result<Outcome> {
     let api = waiter.api;
     if target.kind.is("StatefulSet") && live["spec"][RETENTION]["whenDeleted"] == "Delete" {
-        api.patch(&target.path, MERGE, &json!({"spec": {RETENTION: {"whenDeleted": "Retain"}}})).await?;
+        let patch = json!({"spec": {RETENTION: {"whenDeleted": "Retain"}}});
+        target.objects(api).patch(&target.name, Patch::Merge(&patch)).await?;
     }
 
     let claims = read_claims_at_risk(api, target).await?;
@@ -109,22 +101,24 @@ async fn delete(waiter: &Waiter<'_>, target: &Target, live: &Value) -> anyhow::R
         Deletion::Proceed => {}
         Deletion::Keep => return Ok(Outcome::Kept),
         // The caller retries.
-        Deletion::AwaitRelease(claim) => bail!("it still owns the PVC {claim}"),
+        Deletion::AwaitRelease(claim) => return Err(anyhow!("it still owns the PVC {claim}").into()),
     }
 
     let policy = if target.is_workload() { "Foreground" } else { "Background" };
     let options = json!({"propagationPolicy": policy, "preconditions": {"uid": meta::uid(live)}});
-    match api.delete(&target.path, &options).await {
-        Err(error) if !is_missing(&error) => return Err(error),
-        _ if target.is_workload() || target.kind.is("Namespace") => wait_until_gone(waiter, target).await?,
-        _ => {}
+    target.objects(api).delete_with(&target.name, &options).await.if_found()?;
+    if target.is_workload() || target.kind.is("Namespace") {
+        wait_until_gone(waiter, target).await?;
     }
     Ok(Outcome::Deleted)
 }
 
-async fn wait_until_gone(waiter: &Waiter<'_>, target: &Target) -> anyhow::Result<()> {
-    let poller = Poller::new(Duration::from_millis(100), waiter.timeout.max(DELETION_TIMEOUT_MIN));
-    let live = poller.watch(|| target.read(waiter.api), Option::is_none).await?;
-    ensure!(live.is_none(), "it is still terminating");
+async fn wait_until_gone(waiter: &Waiter<'_>, target: &Target) -> Result<()> {
+    let mut watch = target.objects(waiter.api).watch_one(&target.name);
+    let is_gone = watch.until(waiter.timeout.max(DELETION_TIMEOUT_MIN), <[Value]>::is_empty).await;
+
+    if !is_gone.during(|| format!("reading {}", target.label))? {
+        return Err(anyhow!("it is still terminating").into());
+    }
     Ok(())
 }

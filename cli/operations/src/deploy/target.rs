@@ -1,8 +1,7 @@
 //! The address of an object that a deploy writes or waits for.
 
-use crate::errors::is_missing;
-use anyhow::Context as _;
-use skiff_client::Api;
+use crate::failure::{During as _, Result};
+use skiff_client::{Api, Collection};
 use skiff_json::Value;
 
 #[derive(Clone, Debug)]
@@ -47,10 +46,11 @@ impl Target {
         self.path.rsplit_once('/').map_or("", |(collection, _)| collection)
     }
 
-    pub async fn read(&self, api: &Api) -> anyhow::Result<Option<Value>> {
-        match api.get(&self.path).await {
-            Err(error) if is_missing(&error) => Ok(None),
-            found => found.map(Some).with_context(|| format!("reading {}", self.label)),
-        }
+    pub(super) fn objects(&self, api: &Api) -> Collection<Value> {
+        api.collection_at(self.collection().into())
+    }
+
+    pub async fn read(&self, api: &Api) -> Result<Option<Value>> {
+        self.objects(api).get_opt(&self.name).await.during(|| format!("reading {}", self.label))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::target::{Target, TargetKind};
 use jiff::Timestamp;
+use skiff_client::kinds::{Job, PersistentVolumeClaim, ResourceExt as _, decode};
 use skiff_json::Value;
 use skiff_types::meta;
 
@@ -130,12 +131,11 @@ pub struct Claim {
 }
 
 impl Claim {
-    pub fn read(claim: &Value) -> Claim {
-        let owners = meta::owner_references(claim).iter();
+    pub fn read(claim: &PersistentVolumeClaim) -> Claim {
         Claim {
-            name: meta::name(claim).into(),
-            owner_uids: owners.filter_map(|owner| owner["uid"].as_str()).map(String::from).collect(),
-            created: meta::creation_timestamp(claim),
+            name: claim.name().into(),
+            owner_uids: claim.owners().iter().map(|owner| owner.uid.clone()).collect(),
+            created: claim.created_at(),
         }
     }
 }
@@ -163,8 +163,9 @@ pub fn plan_deletion<'c>(kind: &TargetKind, live: &Value, claims: &'c [Claim]) -
 
 /// The copy of a replaced Job to create. `None` if it had finished, because it would run again.
 pub fn job_to_resume(before: &Value) -> Option<Value> {
-    let is_active = before["status"]["active"].as_u64().unwrap_or(0) > 0;
-    if !is_active && before["spec"]["suspend"] != true {
+    let Job { spec, status, .. } = decode(before);
+    let is_active = status.and_then(|status| status.active).unwrap_or(0) > 0;
+    if !is_active && spec.and_then(|spec| spec.suspend) != Some(true) {
         return None;
     }
 
@@ -274,7 +275,7 @@ mod tests {
         let claim = |day: u8, owner: &str| {
             let created = format!("2026-01-0{day}T00:00:00Z");
             let metadata = json!({"name": "data", "creationTimestamp": created, "ownerReferences": [{"uid": owner}]});
-            vec![Claim::read(&json!({"metadata": metadata}))]
+            vec![Claim::read(&decode(&json!({"metadata": metadata})))]
         };
 
         for (kind, claims, expected) in [

@@ -1,26 +1,25 @@
 //! Waits for workloads, shows their progress, and stops when one of them cannot succeed.
+//!
+//! Separate watches lag by different amounts, and one may have gone silent. So they only drive the progress, and new
+//! lists confirm a success or a failure.
 
 use super::explain::explain;
 use super::target::Target;
-use crate::connection::{encode, query};
-use anyhow::{Context as _, bail};
+use super::watches::Watches;
+use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiConnection, ApiError};
-use skiff_json::Value;
+use skiff_client::{Api, Selector, path};
 use skiff_reconcile::deploy::{Goal, Monitor, Problem, Rollout, cause, revision_resource};
 use skiff_types::meta;
-use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Long enough to see a container without a probe crash at its start, or a changed ConfigMap start a rollout.
 pub const SETTLE_TIME: Duration = Duration::from_secs(3);
-const POLL_MIN: Duration = Duration::from_millis(10);
-const POLL_MAX: Duration = Duration::from_millis(500);
+/// How often the deadlines are checked while nothing changes.
+const TICK: Duration = Duration::from_millis(500);
 /// Keeps a request line short.
 const SELECTED_NAMES_MAX: usize = 50;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub struct Waiter<'a> {
@@ -35,52 +34,11 @@ pub struct Waiter<'a> {
     pub is_quiet: bool,
 }
 
-/// Whether a request may succeed later, as after a leader change.
-pub fn is_transient(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ApiError>().is_none_or(|error| matches!(error.code, 409 | 429 | 500..))
-}
-
-/// Reads each list once per round, over one connection.
-#[derive(Default)]
-struct Lists {
-    connection: Option<ApiConnection>,
-    round: BTreeMap<String, Arc<[Value]>>,
-    /// Selects the objects of this round.
-    query: String,
-    /// Events are numerous, and a quick deploy does not need them.
-    reads_events: bool,
-}
-
-impl Lists {
-    async fn get(&mut self, api: &Api, path: String) -> anyhow::Result<Arc<[Value]>> {
-        if !self.round.contains_key(&path) {
-            let mut connection = match self.connection.take() {
-                Some(connection) => connection,
-                None => api.open_connection().await?,
-            };
-            let call = connection.call("GET", &path, "", bytes::Bytes::new());
-            let mut list =
-                tokio::time::timeout(REQUEST_TIMEOUT, call).await.context("the server does not respond")??;
-            self.connection = Some(connection);
-            let items = list["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
-            self.round.insert(path.clone(), items.into());
-        }
-        Ok(self.round[&path].clone())
-    }
-
-    /// For lists that only improve the diagnosis.
-    async fn get_if_permitted(&mut self, api: &Api, path: String) -> anyhow::Result<Arc<[Value]>> {
-        match self.get(api, path).await {
-            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => Ok(Arc::default()),
-            result => result,
-        }
-    }
-}
-
 /// The last known state of one workload.
 #[derive(Default)]
 struct Progress {
     first_generation: Option<i64>,
+    observed_generation: Option<i64>,
     is_done: bool,
     summary: String,
     problems: Vec<Problem>,
@@ -90,52 +48,68 @@ struct Progress {
     monitor: Monitor,
 }
 
+/// A workload that cannot reach its goal.
+struct Failed<'t> {
+    target: &'t Target,
+    headline: String,
+    problem: Option<Problem>,
+}
+
 impl Waiter<'_> {
     /// # Errors
     /// A workload has failed or the time is up. The message has the cause and the container's last log lines.
     pub async fn until(&self, goals: &[(Target, Goal)]) -> anyhow::Result<()> {
         let begun = Instant::now();
-        let mut lists = Lists::default();
+        let selector = self.selector_for(goals);
+        let mut watches = Watches::new(self.api);
         let mut states: Vec<_> = goals.iter().map(|_| Progress::default()).collect();
-        let mut done_since = None;
+        let mut done_since: Option<Instant> = None;
 
         loop {
-            lists.round.clear();
-            lists.reads_events = begun.elapsed() >= SETTLE_TIME;
-            // What has started stays started.
-            let tracked = goals.iter().zip(&mut states);
-            let pending: Vec<_> =
-                tracked.filter(|((_, goal), state)| !state.is_done || *goal != Goal::Started).collect();
-            lists.query = self.query(pending.iter().map(|((target, _), _)| target.name.as_str()).collect());
-
+            let is_listed = watches.is_empty();
+            let pause = done_since.map_or(TICK, |since| self.settle_time.saturating_sub(since.elapsed()));
             let round = async {
-                for ((target, goal), state) in pending {
-                    self.refresh(&mut lists, target, *goal, state).await?;
+                watches.changed(pause).await?;
+                for ((target, goal), state) in goals.iter().zip(&mut states) {
+                    // What has started stays started.
+                    if !state.is_done || *goal != Goal::Started {
+                        self.refresh(&mut watches, &selector, target, *goal, state, begun.elapsed()).await?;
+                    }
                 }
-                anyhow::Ok(())
+                skiff_client::Result::<()>::Ok(())
             };
             match round.await {
-                Err(error) if is_transient(&error) && begun.elapsed() < self.timeout => {
+                Err(error) if error.is_transient() && begun.elapsed() < self.timeout => {
                     self.show(&format!("warning: cannot read the progress; retrying: {error:#}"));
-                    tokio::time::sleep(POLL_MAX * 2).await;
+                    watches.close_all();
+                    tokio::time::sleep(TICK * 2).await;
                     continue;
                 }
                 result => result.context("reading the progress")?,
             }
 
-            self.check(goals, &mut states, begun.elapsed()).await?;
+            let failures = self.failures(goals, &mut states, begun.elapsed());
             done_since = states.iter().all(|state| state.is_done).then(|| done_since.unwrap_or_else(Instant::now));
-            if goals.is_empty() || done_since.is_some_and(|since| since.elapsed() >= self.settle_time) {
-                return Ok(());
+            let has_settled = goals.is_empty() || done_since.is_some_and(|since| since.elapsed() >= self.settle_time);
+            if has_settled || !failures.is_empty() {
+                if is_listed {
+                    return self.report(failures).await;
+                }
+                watches.close_all();
+            } else if watches.is_empty() {
+                tokio::time::sleep(pause).await;
             }
-            tokio::time::sleep((begun.elapsed() / 20).clamp(POLL_MIN, POLL_MAX)).await;
         }
     }
 
-    fn query(&self, names: Vec<&str>) -> String {
-        let label = self.name_label.filter(|_| names.len() <= SELECTED_NAMES_MAX);
-        let named = label.map(|label| format!(",{label} in ({})", names.join(","))).unwrap_or_default();
-        query(&[("labelSelector", &format!("{}{named}", self.selector))])
+    fn selector_for(&self, goals: &[(Target, Goal)]) -> Selector {
+        let names: Vec<_> = goals.iter().map(|(target, _)| target.name.as_str()).collect();
+        Selector::labels(match self.name_label {
+            Some(label) if names.len() <= SELECTED_NAMES_MAX => {
+                format!("{},{label} in ({})", self.selector, names.join(","))
+            }
+            _ => self.selector.clone(),
+        })
     }
 
     /// A closed stderr must not stop a rollback.
@@ -147,13 +121,15 @@ impl Waiter<'_> {
 
     async fn refresh(
         &self,
-        lists: &mut Lists,
+        watches: &mut Watches,
+        selector: &Selector,
         target: &Target,
         goal: Goal,
         state: &mut Progress,
-    ) -> anyhow::Result<()> {
-        let selected = lists.query.clone();
-        let workloads = lists.get(self.api, format!("{}{selected}", target.collection())).await?;
+        elapsed: Duration,
+    ) -> skiff_client::Result<()> {
+        watches.sync(target.collection(), selector).await?;
+        let workloads = watches.items(target.collection());
         let Some(mut workload) = workloads.iter().find(|found| meta::name(found) == target.name).cloned() else {
             // A Job may be deleted as soon as it is complete.
             state.aborted = (!target.kind.is("Job") || !state.is_done).then(|| "deleted".into());
@@ -161,18 +137,28 @@ impl Waiter<'_> {
         };
         workload["kind"] = target.kind.built_in().unwrap_or_default().into();
 
-        let scope = format!("v1/namespaces/{}", encode(&target.namespace));
-        let revisions = match target.kind.built_in().and_then(revision_resource) {
-            Some(plural) => lists.get_if_permitted(self.api, format!("/apis/apps/{scope}/{plural}{selected}")).await?,
-            None => Arc::default(),
-        };
-        let pods = lists.get(self.api, format!("/api/{scope}/pods{selected}")).await?;
-        let events_path = format!("/api/{scope}/events{}", query(&[("fieldSelector", "involvedObject.kind=Pod")]));
-        let events = match state.straggler {
-            Some(_) if lists.reads_events => lists.get_if_permitted(self.api, events_path).await?,
-            _ => Arc::default(),
-        };
-        let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &pods, events: &events };
+        let plural = target.kind.built_in().and_then(revision_resource);
+        let revisions = plural.map(|plural| path::collection("apps/v1", plural, &target.namespace));
+        if let Some(revisions) = &revisions {
+            // Without the new revision, the previous pods would count as updated.
+            let observed = meta::i64_at(&workload, &["status", "observedGeneration"]);
+            if state.first_generation.is_some() && state.observed_generation != observed {
+                watches.close(revisions);
+            }
+            state.observed_generation = observed;
+            watches.sync_if_permitted(revisions, selector).await?;
+        }
+
+        let [pods, events] = ["pods", "events"].map(|plural| path::collection("v1", plural, &target.namespace));
+        watches.sync(&pods, selector).await?;
+        // Events are numerous, and a quick deploy does not need them.
+        if state.straggler.is_some() && elapsed >= SETTLE_TIME {
+            watches.sync_if_permitted(&events, &Selector::fields("involvedObject.kind=Pod")).await?;
+        }
+
+        let revisions = revisions.map(|path| watches.items(&path)).unwrap_or_default();
+        let rollout =
+            Rollout { workload: &workload, revisions, pods: watches.items(&pods), events: watches.items(&events) };
 
         let generation = meta::generation(&workload);
         let annotation = cause::ANNOTATION.get(&workload).unwrap_or_default();
@@ -195,7 +181,7 @@ impl Waiter<'_> {
         Ok(())
     }
 
-    async fn check(&self, goals: &[(Target, Goal)], states: &mut [Progress], elapsed: Duration) -> anyhow::Result<()> {
+    fn failures<'t>(&self, goals: &'t [(Target, Goal)], states: &mut [Progress], elapsed: Duration) -> Vec<Failed<'t>> {
         let is_starting = |state: &Progress| !state.is_done && state.problems.iter().all(Problem::is_normal_at_start);
         let others_are_starting = states.iter().any(is_starting);
 
@@ -212,12 +198,18 @@ impl Waiter<'_> {
                 }
                 _ => continue,
             };
-            failures.push(explain(self.api, target, headline, fatal.as_ref().or(state.straggler.as_ref())).await);
+            failures.push(Failed { target, headline, problem: fatal.or_else(|| state.straggler.clone()) });
+        }
+        failures
+    }
+
+    async fn report(&self, failures: Vec<Failed<'_>>) -> anyhow::Result<()> {
+        let mut reports = Vec::new();
+        for Failed { target, headline, problem } in failures {
+            reports.push(explain(self.api, target, headline, problem.as_ref()).await);
         }
 
-        if !failures.is_empty() {
-            bail!("{}", failures.join("\n"));
-        }
+        ensure!(reports.is_empty(), "{}", reports.join("\n"));
         Ok(())
     }
 }

@@ -5,38 +5,37 @@
 mod current;
 mod printer;
 
-use crate::connection::{encode, query};
 use crate::denial::Denial;
+use crate::failure;
 use crate::lines::LineReader;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use printer::Printer;
-use skiff_client::{Api, ApiError};
-use skiff_logs::{Event, Follow, PATH_PREFIX, Query, Record};
+use skiff_client::{Api, Error};
+use skiff_logs::{Event, Follow, Query, Record};
+use skiff_routes::logs::MERGED;
 
-pub use current::{RESCAN_INTERVAL, print_current};
+pub use current::print_current;
 pub use printer::{Format, TailScope};
 
 /// Returns the number of pods that the query selects.
 ///
 /// # Errors
 /// The request fails, the output is closed, or the user may read none of the pods' logs.
-pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> anyhow::Result<usize> {
-    let pairs = wanted.pairs();
-    let pairs: Vec<_> = pairs.iter().map(|(key, value)| (*key, value.as_str())).collect();
-    let path = format!("{PATH_PREFIX}{}{}", encode(&api.namespace), query(&pairs));
-
-    let mut lines = match api.stream(&path, "*/*").await {
-        Ok(body) => LineReader::new(body),
+pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> failure::Result<usize> {
+    match api.request_stream(&MERGED.at(&api.namespace), wanted).await {
+        Ok(body) => Ok(print_records(api, wanted, format, LineReader::new(body)).await?),
         Err(error) if lacks_route(&error) => {
             eprintln!(
                 "warning: the server is from an earlier release, so only the current runs are shown, one after the other"
             );
-            return print_current(api, wanted, format, None).await;
+            Ok(print_current(api, wanted, format, None).await?)
         }
-        Err(error) => return Err(error),
-    };
+        Err(error) => Err(error.into()),
+    }
+}
 
+async fn print_records(api: &Api, wanted: &Query, format: &Format<'_>, mut lines: LineReader) -> anyhow::Result<usize> {
     let mut printer = Printer::new(format, wanted.tail_lines);
     let mut older_nodes = FuturesUnordered::new();
     let mut pods = 0;
@@ -94,13 +93,11 @@ fn denial(pods: &[String]) -> String {
 }
 
 /// A server without the route finds no such path, or forbids it as a path, where the route names a permission.
-fn lacks_route(error: &anyhow::Error) -> bool {
-    let Some(ApiError { code, status }) = error.downcast_ref::<ApiError>() else { return false };
-    let resource = status["details"]["kind"].as_str().unwrap_or_default();
-
-    match code {
-        404 => resource != "namespaces",
-        _ => resource.is_empty() && Denial::of(error) == Some(Denial::Unauthorized),
+fn lacks_route(error: &Error) -> bool {
+    match error {
+        Error::NotFound(status) => status.resource != "namespaces",
+        Error::Forbidden(status) => status.resource.is_empty() && Denial::of(error) == Some(Denial::Unauthorized),
+        _ => false,
     }
 }
 
@@ -120,7 +117,7 @@ mod tests {
             (503, "", "this server is starting; try again", false),
         ] {
             let status = json!({"message": message, "details": {"kind": resource}});
-            assert_eq!(lacks_route(&ApiError { code, status }.into()), expected, "{message}");
+            assert_eq!(lacks_route(&skiff_client::Status::new(code, &status).into()), expected, "{message}");
         }
     }
 }

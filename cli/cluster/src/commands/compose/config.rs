@@ -1,9 +1,9 @@
-//! `skiff compose config` and `convert`, which print a project without a cluster.
+//! `skiff compose config`: prints a project's files without a cluster.
 
-use super::project::{ConvertArgs, ProjectArgs};
-use skiff_compose::{Settings, dns_label};
+use skiff_compose::dns_label;
 use skiff_console::print::print_data;
 use skiff_json::Value;
+use skiff_projects::project::source::{ProjectSource, Selection};
 use skiff_types::meta;
 use std::collections::BTreeSet;
 
@@ -33,8 +33,8 @@ pub struct ConfigArgs {
     profiles: bool,
 }
 
-pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
-    let conversion = project.convert(&ConvertArgs::of(args.names.clone()))?;
+pub fn run(project: &ProjectSource, args: &ConfigArgs) -> anyhow::Result<()> {
+    let conversion = project.convert(&Selection::of(args.names.clone()))?;
     for warning in &conversion.variable_warnings {
         eprintln!("warning: {warning}");
     }
@@ -63,36 +63,4 @@ pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
         return print_data(&text);
     };
     names.iter().try_for_each(|name| print_data(&format!("{name}\n")))
-}
-
-pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> {
-    let loaded = project.load()?;
-    let settings = Settings { prints_manifests: true, ..project.settings(&loaded, args) };
-    let conversion = skiff_compose::convert(&loaded, &settings)?;
-
-    for warning in conversion.warnings.iter().chain(&conversion.missing) {
-        eprintln!("warning: {warning}");
-    }
-    for image in conversion.images.iter().filter(|image| image.build.is_some()) {
-        eprintln!("warning: {} needs the image {}; `skiff compose up` builds it", image.service, image.name);
-    }
-    for (claim, source) in &conversion.fills {
-        eprintln!("warning: only `skiff compose up` copies {} to the volume {claim}", source.display());
-    }
-    if conversion.objects().any(|object| object["kind"] == "Secret") {
-        eprintln!(
-            "warning: whoever may read these pods can test guesses of their Secrets against a hash; use long random \
-             passwords, or `skiff compose up`, which salts it"
-        );
-    }
-    if conversion.services.iter().any(|service| !service.depends_on.is_empty()) {
-        eprintln!("warning: manifests have no start order; only `skiff compose up` waits for depends_on");
-    }
-
-    let mut text = String::new();
-    for object in conversion.objects() {
-        text += "---\n";
-        skiff_types::yaml::write(object, &mut text);
-    }
-    print_data(&text)
 }

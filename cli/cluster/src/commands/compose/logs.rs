@@ -1,20 +1,13 @@
-//! `skiff compose logs`: the merged logs of a project's present and replaced pods, with a prefix on each line.
+//! `skiff compose logs`: the logs of a project's pods.
 
-use super::containers::Container;
-use super::objects::{Objects, service};
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use jiff::Timestamp;
-use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, dns_label};
-use skiff_console::print::print_bytes;
-use skiff_json::Value;
-use skiff_logs::{Follow, Query, Source};
-use skiff_operations::lines::LineReader;
-use skiff_operations::logs::{Format, TailScope, print_current, print_merged};
-use skiff_types::meta;
+use skiff_projects::containers::logs::{self, LogOptions};
+use skiff_projects::project::source::ProjectSource;
 use std::io::IsTerminal as _;
 
 /// Print the logs of the project's pods, with their earlier runs and replaced pods, in the order of time
-#[derive(clap::Args, Debug, Default)]
+#[derive(clap::Args, Debug)]
 pub struct LogsArgs {
     /// Only these services
     services: Vec<String>,
@@ -60,77 +53,20 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
         .ok_or("expected a time such as 2026-01-02T13:00:00Z, or a duration such as 42m")
 }
 
-impl LogsArgs {
-    /// Follows what runs now or later.
-    pub fn follow_all() -> LogsArgs {
-        LogsArgs { follow: true, current: true, tail: "all".into(), ..LogsArgs::default() }
+pub async fn run(mut project: ProjectSource, mut args: LogsArgs) -> anyhow::Result<()> {
+    // Docker's `-n` is `--tail`.
+    if let Some(count) = project.namespace.take_if(|text| text.parse::<u32>().is_ok() && args.tail == "all") {
+        args.tail = count;
     }
 
-    fn prefix(&self, pod: &Source, container: &str) -> String {
-        match pod.labels.get(SERVICE_LABEL) {
-            _ if self.no_log_prefix => String::new(),
-            Some(service) if service == container => format!("{} | ", pod.name),
-            _ => format!("{}/{container} | ", pod.name),
-        }
-    }
-}
-
-/// Whether a pod is gone or terminating, and its service has another one among `pods`.
-fn is_replaced(pod: &Source, pods: &[Value]) -> bool {
-    let siblings =
-        || pods.iter().filter(|other| pod.labels.get(SERVICE_LABEL).is_some_and(|name| name == service(other)));
-    let is_terminating = siblings().any(|other| meta::uid(other) == pod.uid && meta::is_being_deleted(other));
-
-    (pod.is_gone || is_terminating) && siblings().any(|other| !meta::is_being_deleted(other))
-}
-
-pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
-    let tail_lines = (args.tail != "all").then(|| args.tail.parse()).transpose();
-    let query = Query {
-        label_selector: format!("{PROJECT_LABEL}={}", objects.project),
-        containers: args.services.iter().map(|name| dns_label(name)).collect::<Vec<_>>().join(","),
-        since_time: args.since,
-        tail_lines: tail_lines.ok().context("--tail takes a number or `all`")?,
-        follow: if args.follow { Follow::Always } else { Follow::No },
-        ..Query::default()
-    };
+    let objects = project.connect()?;
+    let LogsArgs { services, follow, tail, timestamps, no_log_prefix, since, until, current, all, .. } = args;
+    let tail_lines =
+        (tail != "all").then(|| tail.parse()).transpose().ok().context("--tail takes a number or `all`")?;
 
     // A script that waits for a line must not find that of the pod before.
-    let shows_replaced = args.all || args.current || args.since.is_some() || std::io::stdout().is_terminal();
-    let successors = if shows_replaced { Vec::new() } else { objects.list(&["Pod"]).await? };
-    let format = Format {
-        prefix: &|pod, container| args.prefix(pod, container),
-        // `run --rm` leaves nothing behind.
-        is_shown: &|pod| !(pod.is_gone && pod.labels.contains_key(ONE_OFF_LABEL) || is_replaced(pod, &successors)),
-        timestamps: args.timestamps,
-        until: args.until,
-        tail_scope: TailScope::Container,
-        requires_pods: true,
-    };
-
-    let pods = if args.current {
-        print_current(&objects.api, &query, &format, None).await?
-    } else {
-        print_merged(&objects.api, &query, &format).await?
-    };
-    ensure!(pods > 0, "no such pods in the project {}; see `skiff compose ps`", objects.project);
-    Ok(())
-}
-
-/// Follows one container's log. Fails only if the output is closed; an unavailable log gets a warning.
-pub async fn copy(objects: &Objects, container: &Container) -> anyhow::Result<()> {
-    let path = container.path(objects, "log") + "&follow=true";
-    let error = match objects.api.stream(&path, "*/*").await.map(LineReader::new) {
-        Err(error) => error,
-        Ok(mut lines) => loop {
-            match lines.next().await {
-                Ok(Some(line)) => print_bytes(&[&line[..], b"\n"].concat())?,
-                Ok(None) => return Ok(()),
-                Err(error) => break error,
-            }
-        },
-    };
-
-    eprintln!("warning: {}: {error:#}", meta::name(&container.pod));
-    Ok(())
+    let hides_replaced = !all && !current && since.is_none() && !std::io::stdout().is_terminal();
+    let options =
+        LogOptions { services, follow, tail_lines, timestamps, no_log_prefix, since, until, current, hides_replaced };
+    logs::print(&objects, &options).await
 }

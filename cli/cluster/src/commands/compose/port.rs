@@ -1,8 +1,9 @@
 //! `skiff compose port`: the address at which a container's port is published.
 
-use super::objects::Objects;
-use super::{containers, ps};
 use anyhow::Context as _;
+use skiff_projects::containers;
+use skiff_projects::network::published::Published;
+use skiff_projects::project::source::ProjectSource;
 
 /// Print the address at which a port of a service is published
 #[derive(clap::Args, Debug)]
@@ -19,17 +20,14 @@ pub struct PortArgs {
     index: Option<usize>,
 }
 
-pub async fn run(objects: &Objects, args: &PortArgs) -> anyhow::Result<()> {
-    let (running, services, cluster) = tokio::try_join!(
-        containers::running(objects, &args.service, args.index.filter(|index| *index > 0)),
-        objects.list(&["Service"]),
-        objects.api.addresses()
-    )?;
-    let virtual_ip = cluster.virtual_ip.as_ref().map(|ip| ip.address.as_str());
+pub async fn run(project: &ProjectSource, args: &PortArgs) -> anyhow::Result<()> {
+    let objects = &project.connect_for(std::slice::from_ref(&args.service)).await?;
+    let running = containers::running(objects, &args.service, args.index.filter(|index| *index > 0)).await?;
+    let published = Published::load(objects).await?;
 
     let protocol = args.protocol.to_lowercase();
-    let mut ports = running.iter().flat_map(|container| ps::published_ports(container, &services, virtual_ip));
-    let found = ports.find(|port| port.target == u64::from(args.private_port) && port.protocol == protocol);
+    let mut ports = running.iter().flat_map(|container| published.ports_of(container));
+    let found = ports.find(|port| port.target == args.private_port && port.protocol == protocol);
 
     let port = found.with_context(|| {
         format!("{} does not publish port {}/{protocol}; see `skiff compose ps`", args.service, args.private_port)

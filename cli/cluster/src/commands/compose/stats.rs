@@ -1,13 +1,13 @@
 //! `skiff compose stats`: the resource usage of the project's containers, in Docker's columns and formats.
 
-use super::built_in;
-use super::containers::{self, Container};
-use super::objects::Objects;
+use skiff_client::kinds::ResourceExt as _;
 use skiff_console::print::{print_bytes, print_text};
 use skiff_console::table::Table;
-use skiff_console::units::{binary_bytes, decimal_bytes};
 use skiff_json::Value;
-use skiff_pods::{BuiltIn, Usage};
+use skiff_projects::cluster::objects::Objects;
+use skiff_projects::containers::{self, Container, built_in};
+use skiff_projects::project::source::ProjectSource;
+use skiff_routes::exec::{BuiltIn, Usage};
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -110,7 +110,8 @@ impl Format {
     }
 }
 
-pub async fn run(objects: &Objects, args: &StatsArgs) -> anyhow::Result<()> {
+pub async fn run(project: &ProjectSource, args: &StatsArgs) -> anyhow::Result<()> {
+    let objects = &project.connect_for(&args.services).await?;
     let redraws = !args.no_stream && std::io::stdout().is_terminal() && !matches!(args.format, Format::Json);
     // The CPU usage is the difference between two samples.
     let mut previous = sample(objects, args).await?.usages;
@@ -170,7 +171,7 @@ async fn sample(objects: &Objects, args: &StatsArgs) -> anyhow::Result<Sample> {
 
 /// The ID of its current or last run, or a dash if it has had none.
 fn id(container: &Container) -> String {
-    container.status()["containerID"].as_str().and_then(|id| id.rsplit('/').next()).unwrap_or("-").into()
+    container.id().and_then(|id| id.rsplit('/').next()).unwrap_or("-").into()
 }
 
 fn row(id: String, name: String, usage: &Usage, previous: Option<&Usage>) -> Row {

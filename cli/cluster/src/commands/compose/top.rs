@@ -1,11 +1,12 @@
 //! `skiff compose top`: the processes of the project's containers, in the columns of `ps -ef`.
 
-use super::objects::Objects;
-use super::{built_in, containers, ps};
+use super::output::table;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_console::print::print_text;
-use skiff_pods::{BuiltIn, Process};
+use skiff_projects::containers::{self, built_in};
+use skiff_projects::project::source::ProjectSource;
+use skiff_routes::exec::{BuiltIn, Process};
 
 const DAY_MS: u64 = 86_400_000;
 /// The device numbers of `/dev/pts`. Source: the kernel's `devices.txt`.
@@ -18,7 +19,8 @@ pub struct TopArgs {
     pub services: Vec<String>,
 }
 
-pub async fn run(objects: &Objects, args: &TopArgs) -> anyhow::Result<()> {
+pub async fn run(project: &ProjectSource, args: &TopArgs) -> anyhow::Result<()> {
+    let objects = &project.connect_for(&args.services).await?;
     let running = containers::all_running(objects, &args.services).await?;
     let results = built_in::run_all::<Vec<Process>>(objects, &running, BuiltIn::Processes).await;
     let zone = TimeZone::system();
@@ -37,7 +39,7 @@ pub async fn run(objects: &Objects, args: &TopArgs) -> anyhow::Result<()> {
 
     if !rows.is_empty() {
         let header = ["SERVICE", "#", "UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"];
-        print_text(&ps::table(header, rows.into_iter()))?;
+        print_text(&table(header, rows.into_iter()))?;
     }
     built_in::ensure_none(&errors)
 }

@@ -1,12 +1,10 @@
-//! `skiff compose up`: deploys the project as a release, and reports where its services are reachable.
+//! `skiff compose up`: deploys the project, and reports where its services are reachable.
 
-use super::attached::AttachArgs;
-use super::deployment::{ChangeArgs, DeployArgs, Deployment, Rollout};
-use super::objects::Objects;
-use super::project::{ConvertArgs, ProjectArgs};
-use super::{ports, previous_nodes, ps};
-use anyhow::ensure;
-use skiff_compose::{dns_label, is_site};
+use super::flags::{ConvertArgs, DeployArgs};
+use super::output::print_summary;
+use skiff_projects::actions::up::{self, UpOptions, UpOutcome};
+use skiff_projects::deployment::Changes;
+use skiff_projects::project::source::ProjectSource;
 use std::process::ExitCode;
 
 /// Create or update the project's services, and wait until they are ready
@@ -31,52 +29,71 @@ pub struct UpArgs {
     attach: AttachArgs,
 }
 
-impl UpArgs {
-    fn rollout(&self, deployment: &Deployment<'_>) -> Rollout {
-        if self.atomic {
-            return Rollout::Atomic;
-        }
+#[derive(clap::Args, Debug)]
+pub struct ChangeArgs {
+    /// Replace the pods even if nothing has changed
+    #[arg(long)]
+    force_recreate: bool,
+    /// Keep the settings of the services that exist
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes", "rebind"])]
+    no_recreate: bool,
+    /// Create new services stopped
+    #[arg(long)]
+    no_start: bool,
+    /// Give the services new anonymous volumes; the old PVCs remain
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
+    /// Number of pods, in place of the file's; repeatable
+    #[arg(long, value_name = "SERVICE=NUMBER")]
+    scale: Vec<String>,
+    /// Choose the place of the bind mounts at or below this path again; no data is moved or deleted
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["services", "no_deps"])]
+    rebind: Vec<String>,
+    /// Stop the changed services first, and kill their containers after this time
+    #[arg(short, long, value_name = "SECONDS", value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
+    timeout: Option<u64>,
+    /// Accepted for compatibility
+    #[arg(long, hide = true)]
+    no_color: bool,
+}
 
-        if let Some(name) = deployment.update_that_rolls_back() {
-            if self.changes.can_be_undone() && !self.attach.is_set() && deployment.service_that_moves_data().is_none() {
-                return Rollout::Atomic;
-            }
-            eprintln!(
-                "warning: the failure_action of {name} has no effect, because this command cannot be undone; after a \
-                 failure, run `skiff compose rollback`"
-            );
-        }
-
-        let waits = !self.detach || self.wait || deployment.conversion.objects().any(is_site);
-        if self.attach.is_set() || !waits { Rollout::UntilStarted } else { Rollout::UntilReady }
+impl From<ChangeArgs> for Changes {
+    fn from(args: ChangeArgs) -> Changes {
+        let ChangeArgs { force_recreate, no_recreate, no_start, renew_anon_volumes, scale, rebind, timeout, .. } = args;
+        Changes { force_recreate, no_recreate, no_start, renew_anon_volumes, scale, rebind, timeout }
     }
 }
 
-pub async fn run(objects: &Objects, project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode> {
-    let deployment = Deployment::prepare(objects, project, &args.convert, &args.common, &args.changes, None).await?;
-    if let Some(name) = &args.attach.exit_code_from {
-        let is_started = deployment.conversion.images.iter().any(|image| image.service == dns_label(name));
-        ensure!(is_started, "--exit-code-from: {name} is not among the services to start");
+#[derive(clap::Args, Debug)]
+pub struct AttachArgs {
+    /// Print the logs until a container exits, then stop the services and return its exit code
+    #[arg(long, conflicts_with_all = ["detach", "wait", "no_start"])]
+    abort_on_container_exit: bool,
+    /// The same, but wait for this service
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait", "no_start"])]
+    pub exit_code_from: Option<String>,
+}
+
+impl AttachArgs {
+    pub fn is_set(&self) -> bool {
+        self.abort_on_container_exit || self.exit_code_from.is_some()
     }
+}
 
-    let workloads: Vec<_> = deployment.workloads().cloned().collect();
-    let rollout = args.rollout(&deployment);
-    let content = deployment.content();
-    let sites = deployment.roll_out(content, rollout).await?;
-    previous_nodes::clear(objects).await?;
-
-    if args.attach.is_set() {
-        objects.unlock().await;
-        return args.attach.run(objects, &workloads, args.common.waiting).await;
-    }
-
-    let warn = async {
-        ports::warn_of_taken_ports(objects).await?;
-        super::sites::warn_of_conflicts(objects).await
+pub async fn run(project: &ProjectSource, args: UpArgs) -> anyhow::Result<ExitCode> {
+    let objects = &project.connect()?;
+    let options = UpOptions {
+        selection: args.convert.into(),
+        deploy: args.common.into(),
+        changes: args.changes.into(),
+        waits: !args.detach || args.wait,
+        is_atomic: args.atomic,
+        is_attached: args.attach.is_set(),
+        exit_code_from: args.attach.exit_code_from,
     };
-    let ((), warned) = tokio::join!(objects.unlock(), warn);
-    warned?;
 
-    ps::summarize(objects, &sites).await?;
-    Ok(ExitCode::SUCCESS)
+    match objects.then_unlock(up::run(objects, project, &options)).await? {
+        UpOutcome::Running { sites } => print_summary(objects, &sites).await.map(|()| ExitCode::SUCCESS),
+        UpOutcome::Exited(code) => Ok(code),
+    }
 }

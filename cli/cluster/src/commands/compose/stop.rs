@@ -1,0 +1,14 @@
+//! `skiff compose stop`: stops services, and keeps their settings and volumes.
+
+use super::flags::StopArgs;
+use skiff_projects::images::inspect::ensure_volumes_are_mounted;
+use skiff_projects::project::source::ProjectSource;
+use skiff_projects::services::lifecycle::{self, StopOptions};
+
+pub async fn run(project: &ProjectSource, args: StopArgs) -> anyhow::Result<()> {
+    let options = StopOptions::from(args);
+    let objects = &project.connect_for(&options.services).await?;
+
+    ensure_volumes_are_mounted(objects, &options.services).await?;
+    lifecycle::stop(objects, &options).await
+}

@@ -1,0 +1,124 @@
+//! Updates the copies of mounted files before `restart` and `start`, because Docker's containers see the originals.
+
+use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::ServiceSpec as _;
+use crate::cluster::waiting::Waiting;
+use crate::cluster::workload::{Workload, template};
+use crate::project::author;
+use crate::project::source::{ProjectSource, Selection};
+use crate::project::survey::Survey;
+use crate::releases::{Cause, Outcome, Releases, snapshot};
+use anyhow::ensure;
+use skiff_client::kinds::PodSpecExt as _;
+use skiff_compose::{copies, dns_label};
+use skiff_json::Value;
+use skiff_types::meta;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Nodes do not report when they have rewritten a volume, which takes them milliseconds.
+const PROPAGATION: Duration = Duration::from_secs(1);
+
+/// The command goes on if the copies cannot be updated.
+pub async fn copies(objects: &Objects, source: &ProjectSource, services: &[String], waiting: Waiting, command: &str) {
+    let update = async {
+        let outdated = Outdated::find(objects, source, services).await?;
+        for name in &outdated.reshaped {
+            eprintln!("warning: the copy {name} has gained or lost files; `skiff compose up` applies that");
+        }
+        if outdated.copies.is_empty() {
+            return Ok(());
+        }
+
+        ensure!(
+            !Releases::load(objects).await?.is_rolled_back(),
+            "the project was rolled back; `skiff compose up` deploys your files"
+        );
+
+        // A deployment may have changed the project before the lock was free.
+        waiting.lock(objects, command).await?;
+        Outdated::find(objects, source, services).await?.replace(objects, source).await
+    };
+
+    if let Err(error) = update.await {
+        eprintln!("warning: the copies of mounted files stay as they are: {error:#}");
+    }
+    objects.unlock().await;
+}
+
+struct Outdated {
+    survey: Survey,
+    /// The new content, under the names that the pods mount.
+    copies: Vec<Value>,
+    /// The names of the copies that would need another pod template.
+    reshaped: Vec<String>,
+}
+
+fn file_names(copy: &Value) -> [BTreeSet<&str>; 2] {
+    ["data", "binaryData"]
+        .map(|field| copy[field].as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect())
+}
+
+/// The live copies that these services mount. As in Docker, only `up` reads an env file.
+fn mounted_copies<'s>(survey: &'s Survey, services: &[String]) -> Vec<&'s Value> {
+    let is_selected = |workload: &&Workload| {
+        services.is_empty() || services.iter().any(|name| workload.spec_of(&dns_label(name)).is_some())
+    };
+    let workloads: Vec<_> = survey.workloads.iter().filter(is_selected).collect();
+
+    let is_mounted = |copy: &Value, workload: &Workload| {
+        let mut volumes = workload.volumes().iter();
+        copies::is_used_by(copy, template(workload.json()))
+            && volumes.any(|volume| volume.name == copies::base_name(copy))
+    };
+    let live_copies = survey.live.iter().filter(|copy| copies::is_copy(copy));
+    live_copies.filter(|copy| workloads.iter().any(|workload| is_mounted(copy, workload))).collect()
+}
+
+impl Outdated {
+    async fn find(objects: &Objects, source: &ProjectSource, services: &[String]) -> anyhow::Result<Outdated> {
+        let mut outdated = Outdated { survey: Survey::load(objects).await?, copies: Vec::new(), reshaped: Vec::new() };
+        let mounted = mounted_copies(&outdated.survey, services);
+        if mounted.is_empty() {
+            return Ok(outdated);
+        }
+
+        let project = source.load()?;
+        source.ensure_same_origin(objects, &outdated.survey, &author::origin(&project.dir).await)?;
+        let mut settings = source.settings(&project, &Selection::of(services.to_vec()));
+        outdated.survey.complete(&mut settings)?;
+        let conversion = skiff_compose::convert(&project, &settings)?;
+        ensure!(conversion.record.binds == settings.record.binds, "the file has other bind mounts than the project");
+
+        for live in mounted {
+            let Some(copy) = conversion.objects().find(|copy| copies::is_version_of(copy, live)) else { continue };
+            if file_names(live) != file_names(copy) {
+                outdated.reshaped.push(meta::name(copy).to_owned());
+            } else if !copies::has_same_content(copy, live) {
+                let mut copy = copy.clone();
+                copies::rename(&mut copy, meta::name(live));
+                outdated.copies.push(copy);
+            }
+        }
+        Ok(outdated)
+    }
+
+    /// Writes the copies in place, so that the containers keep their pods, and records that as a release.
+    async fn replace(self, objects: &Objects, source: &ProjectSource) -> anyhow::Result<()> {
+        let commit = author::commit(&source.load()?.dir).await;
+        let cause = Cause { user: author::user(objects).await, commit, rollback_to: None };
+        let content = snapshot::collect(&Vec::from_iter(&self.copies), &self.survey.live, &[]);
+        let mut releases = Releases::load_and_adopt(objects, &self.survey.live).await?;
+        let attempt = releases.begin(objects, content, cause).await?;
+
+        for copy in &self.copies {
+            objects.apply(copy, false).await?;
+        }
+        if let Some(attempt) = attempt {
+            releases.finish(objects, attempt, Outcome::Applied, Some(&[])).await?;
+        }
+
+        tokio::time::sleep(PROPAGATION).await;
+        Ok(())
+    }
+}

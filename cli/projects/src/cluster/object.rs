@@ -1,0 +1,99 @@
+//! What identifies an object of a project, whether it is held as a type or as JSON of any kind.
+
+use skiff_client::kinds::{Decode, Ingress, PersistentVolumeClaim, Pod, Resource, ResourceExt as _, Service, decode};
+use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, WORKLOADS};
+use skiff_json::Value;
+use skiff_types::meta;
+
+pub const CLAIM: &str = "PersistentVolumeClaim";
+
+#[derive(Clone, Copy)]
+pub struct Identity<'a> {
+    pub kind: &'a str,
+    /// Empty if the object does not specify it.
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+impl<'a> Identity<'a> {
+    pub fn new(kind: &'a str, name: &'a str) -> Identity<'a> {
+        Identity { kind, namespace: "", name }
+    }
+}
+
+pub trait Object {
+    fn identity(&self) -> Identity<'_>;
+
+    fn label_value(&self, key: &str) -> Option<&str>;
+
+    fn project(&self) -> Option<&str> {
+        self.label_value(PROJECT_LABEL)
+    }
+
+    /// The Compose service that it belongs to.
+    fn service(&self) -> &str {
+        self.label_value(SERVICE_LABEL).unwrap_or_default()
+    }
+
+    /// Whether `run` created it.
+    fn is_one_off(&self) -> bool {
+        self.label_value(ONE_OFF_LABEL).is_some()
+    }
+
+    fn is_workload(&self) -> bool {
+        WORKLOADS.contains(&self.identity().kind)
+    }
+
+    /// Whether both have the same kind and name.
+    fn is_version_of(&self, other: &dyn Object) -> bool {
+        let [own, other] = [self.identity(), other.identity()];
+        own.kind == other.kind && own.name == other.name
+    }
+
+    /// `kind/name`, as in kubectl's messages.
+    fn describe(&self) -> String {
+        let Identity { kind, name, .. } = self.identity();
+        format!("{}/{name}", kind.to_lowercase())
+    }
+}
+
+impl Object for Identity<'_> {
+    fn identity(&self) -> Identity<'_> {
+        *self
+    }
+
+    fn label_value(&self, _: &str) -> Option<&str> {
+        None
+    }
+}
+
+impl Object for Value {
+    fn identity(&self) -> Identity<'_> {
+        Identity { kind: meta::kind(self), namespace: meta::namespace(self), name: meta::name(self) }
+    }
+
+    fn label_value(&self, key: &str) -> Option<&str> {
+        meta::label(self, key)
+    }
+}
+
+macro_rules! typed_objects {
+    ($($kind:ty),*) => {
+        $(impl Object for $kind {
+            fn identity(&self) -> Identity<'_> {
+                Identity { kind: Self::KIND, namespace: self.namespace(), name: self.name() }
+            }
+
+            fn label_value(&self, key: &str) -> Option<&str> {
+                self.label(key)
+            }
+        })*
+    };
+}
+
+typed_objects!(Ingress, PersistentVolumeClaim, Pod, Service);
+
+/// Decodes an object if it is of the kind `K`.
+pub fn as_kind<K: Resource + Decode + Default>(object: &Value) -> Option<K> {
+    (meta::kind(object) == K::KIND).then(|| decode(object))
+}

@@ -1,0 +1,207 @@
+//! Reads, applies and deletes the objects of a project.
+
+use super::lock::Lock;
+use super::object::{Identity, Object};
+use super::workload::Workload;
+use futures_util::future::try_join_all;
+use skiff_client::kinds::{Decode, Namespace, NamespaceResourceScope, Pod, Resource, Service};
+use skiff_client::{Api, Collection, Patch, ResultExt as _, Selector, Watch};
+use skiff_compose::{PROJECT_LABEL, WORKLOADS, api_version};
+use skiff_json::{Value, json};
+use skiff_operations::denial::Denial;
+use skiff_operations::failure::{During as _, Failure, Result, if_permitted};
+use skiff_operations::polling::Poller;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How many requests are sent at once.
+pub const REQUESTS_MAX: usize = 8;
+/// How long a new namespace may lack its ServiceAccount.
+const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A project in the namespace of `api`.
+pub struct Objects {
+    pub api: Api,
+    pub project: String,
+    /// While it is held, no change is sent that another command could have overtaken.
+    lock: RefCell<Option<Rc<Lock>>>,
+}
+
+impl Objects {
+    pub fn new(api: Api, project: String) -> Objects {
+        Objects { api: api.reusing_connections(), project, lock: RefCell::default() }
+    }
+
+    /// A project of any namespace, or of all if that is empty.
+    pub fn in_namespace(api: &Api, namespace: &str, project: &str) -> Objects {
+        let mut api = api.clone();
+        namespace.clone_into(&mut api.namespace);
+        Objects::new(api, project.to_owned())
+    }
+
+    /// Waits until no other command changes the project. Returns false if its namespace does not exist.
+    pub async fn lock(&self, holder: String, wait_max: Duration) -> anyhow::Result<bool> {
+        match Lock::acquire(&self.api, &self.project, holder, wait_max).await {
+            Ok(lock) => *self.lock.borrow_mut() = Some(Rc::new(lock)),
+            Err(error) if error.is_not_found() => return Ok(false),
+            // A quota or a role from before there were locks must not stop a deployment.
+            Err(error) if error.is_forbidden() => {
+                eprintln!("warning: another command could change the project at the same time: {error:#}");
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(true)
+    }
+
+    /// Fails if this command has lost the lock.
+    pub async fn confirm_lock(&self) -> anyhow::Result<()> {
+        let lock = self.lock.borrow().clone();
+        match lock {
+            Some(lock) => lock.confirm().await,
+            None => Ok(()),
+        }
+    }
+
+    pub async fn unlock(&self) {
+        if let Some(lock) = self.lock.take() {
+            lock.release().await;
+        }
+    }
+
+    /// Runs a command that takes the project's lock, and releases that after a failure too.
+    pub async fn then_unlock<T>(&self, command: impl Future<Output = T>) -> T {
+        let result = Box::pin(command).await;
+        self.unlock().await;
+        result
+    }
+
+    /// Matches the project's objects.
+    pub fn selector(&self) -> Selector {
+        Selector::labels(format!("{PROJECT_LABEL}={}", self.project))
+    }
+
+    pub fn owns(&self, object: &dyn Object) -> bool {
+        object.identity().namespace == self.api.namespace && object.project() == Some(&self.project)
+    }
+
+    /// A kind in the project's namespace.
+    pub fn of<K: Resource<Scope = NamespaceResourceScope>>(&self) -> Collection<K> {
+        self.api.namespaced(&self.api.namespace)
+    }
+
+    /// Like [`Objects::of`], for any kind that a project has.
+    pub fn of_kind(&self, kind: &str) -> Collection<Value> {
+        let plural = match kind {
+            "Namespace" => return self.api.all::<Namespace>().raw(),
+            "NetworkPolicy" => "networkpolicies".into(),
+            "Ingress" => "ingresses".into(),
+            _ => kind.to_lowercase() + "s",
+        };
+        self.api.dynamic(api_version(kind), &plural, &self.api.namespace)
+    }
+
+    pub async fn pods(&self) -> Result<Vec<Pod>> {
+        Ok(self.of().list(&self.selector()).await?)
+    }
+
+    pub fn watch_pods(&self) -> Watch<Pod> {
+        self.of().watch(&self.selector())
+    }
+
+    pub async fn services(&self) -> Result<Vec<Service>> {
+        Ok(self.of().list(&self.selector()).await?)
+    }
+
+    pub async fn workloads(&self) -> Result<Vec<Workload>> {
+        Ok(Workload::all(&self.list(&WORKLOADS).await?))
+    }
+
+    /// The project's objects of these kinds.
+    pub async fn list(&self, kinds: &[&str]) -> Result<Vec<Value>> {
+        let selector = self.selector();
+        let lists = kinds.iter().map(async |kind| match self.select(kind, &selector).await {
+            // A role that was written for an earlier release does not cover them.
+            result if *kind == "Ingress" => Ok(if_permitted(result)?.unwrap_or_default()),
+            result => result,
+        });
+        Ok(try_join_all(lists).await?.concat())
+    }
+
+    /// Objects of the namespace, each with its kind.
+    pub async fn select(&self, kind: &str, selector: &Selector) -> Result<Vec<Value>> {
+        let mut items = self.of_kind(kind).list(selector).await?;
+        for item in &mut items {
+            item["kind"] = kind.into();
+        }
+        Ok(items)
+    }
+
+    /// The objects of all namespaces that match a label selector. Empty if the user may not list them.
+    pub async fn in_cluster<K: Resource + Decode>(&self, labels: &str) -> Result<Vec<K>> {
+        Ok(self.api.all().list(&Selector::labels(labels)).await.if_permitted()?.unwrap_or_default())
+    }
+
+    /// The Deployments of all projects. Empty if the user may not list them.
+    pub async fn deployments_in_cluster(&self) -> Result<Vec<Workload>> {
+        let cluster = Objects::in_namespace(&self.api, "", "");
+        let listed = if_permitted(cluster.select("Deployment", &Selector::labels(PROJECT_LABEL)).await)?;
+        Ok(Workload::all(&listed.unwrap_or_default()))
+    }
+
+    pub async fn named<K: Resource<Scope = NamespaceResourceScope> + Decode>(&self, name: &str) -> Result<Option<K>> {
+        self.of().get_opt(name).await.during(|| Identity::new(K::KIND, name).describe())
+    }
+
+    /// The live object with the kind and name of `object`.
+    pub async fn get(&self, object: &dyn Object) -> Result<Option<Value>> {
+        let Identity { kind, name, .. } = object.identity();
+        self.of_kind(kind).get_opt(name).await.during(|| object.describe())
+    }
+
+    pub async fn reload(&self, workload: &Workload) -> Result<Option<Workload>> {
+        Ok(self.get(workload).await?.as_ref().and_then(Workload::read))
+    }
+
+    /// A collection for one change.
+    async fn writable(&self, kind: &str) -> Result<Collection<Value>> {
+        self.confirm_lock().await?;
+        Ok(self.of_kind(kind))
+    }
+
+    pub async fn apply(&self, object: &Value, is_dry_run: bool) -> Result<Value> {
+        let Identity { kind, name, .. } = object.identity();
+        let collection = self.writable(kind).await.during(|| object.describe())?;
+
+        let strict = collection.with("fieldValidation", "Strict").dry_run(is_dry_run);
+        strict.apply(name, "skiff-compose", object).await.during(|| object.describe())
+    }
+
+    pub async fn merge(&self, object: &dyn Object, patch: &Value) -> Result<()> {
+        let Identity { kind, name, .. } = object.identity();
+        let collection = self.writable(kind).await.during(|| object.describe())?;
+        collection.patch(name, Patch::Merge(patch)).await.map(drop).during(|| object.describe())
+    }
+
+    pub async fn create_pod(&self, pod: &Value, is_dry_run: bool) -> Result<Value> {
+        let create = || async { Ok(self.writable("Pod").await?.dry_run(is_dry_run).create(pod).await?) };
+        let lacks_account =
+            |failure: &Failure| failure.request().and_then(Denial::of) == Some(Denial::NoServiceAccount);
+
+        Poller::new(Duration::from_millis(20), ACCOUNT_TIMEOUT).retry(create, lacks_account).await
+    }
+
+    /// Starts the deletion. A workload remains until its pods are gone.
+    pub async fn delete(&self, object: &dyn Object) -> Result<()> {
+        let policy = if object.is_workload() { "Foreground" } else { "Background" };
+        self.delete_with(object, &json!({"propagationPolicy": policy})).await
+    }
+
+    pub async fn delete_with(&self, object: &dyn Object, options: &Value) -> Result<()> {
+        let Identity { kind, name, .. } = object.identity();
+        let deleting = || format!("deleting {}", object.describe());
+
+        let collection = self.writable(kind).await.during(deleting)?;
+        collection.delete_with(name, options).await.if_found().map(drop).during(deleting)
+    }
+}

@@ -1,0 +1,157 @@
+//! The Deployment, DaemonSet or Job that runs a service, with the fields that the three share.
+
+use super::object::{Identity, Object, as_kind};
+use skiff_client::kinds::{DaemonSet, Deployment, Job, ObjectMeta, PodSpec, PodSpecExt, PodTemplateSpec, ResourceExt};
+use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, STOPPED, Service};
+use skiff_json::Value;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum WorkloadKind {
+    #[default]
+    Deployment,
+    DaemonSet,
+    Job,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Workload {
+    pub kind: WorkloadKind,
+    pub template: Box<PodTemplateSpec>,
+    /// Only a Deployment has them.
+    pub replicas: Option<u64>,
+    /// Only a Job has it.
+    pub parallelism: Option<u64>,
+    /// A Deployment whose old pods stop before the new ones start.
+    pub is_recreated: bool,
+    pub is_suspended: bool,
+    pub has_completed: bool,
+    has_failed: bool,
+    metadata: ObjectMeta,
+    json: Value,
+}
+
+impl Workload {
+    /// `None` for any other kind.
+    pub fn read(object: &Value) -> Option<Workload> {
+        let count = |number: Option<i32>| u64::try_from(number?).ok();
+        let base = Workload { json: object.clone(), ..Workload::default() };
+
+        if let Some(Deployment { metadata, spec, .. }) = as_kind(object) {
+            let spec = spec.unwrap_or_default();
+            let is_recreated = spec.strategy.and_then(|strategy| strategy.type_).as_deref() == Some("Recreate");
+            return Some(Workload {
+                metadata,
+                template: spec.template.into(),
+                replicas: count(spec.replicas),
+                is_recreated,
+                ..base
+            });
+        }
+        if let Some(DaemonSet { metadata, spec, .. }) = as_kind(object) {
+            let template = spec.unwrap_or_default().template.into();
+            return Some(Workload { kind: WorkloadKind::DaemonSet, metadata, template, ..base });
+        }
+
+        let Job { metadata, spec, status } = as_kind(object)?;
+        let spec = spec.unwrap_or_default();
+        let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
+        let is_true = |name: &str| conditions.iter().any(|found| found.type_ == name && found.status == "True");
+        Some(Workload {
+            kind: WorkloadKind::Job,
+            metadata,
+            template: spec.template.into(),
+            parallelism: count(spec.parallelism),
+            is_suspended: spec.suspend == Some(true),
+            has_completed: is_true("Complete"),
+            has_failed: is_true("Failed"),
+            ..base
+        })
+    }
+
+    /// The workloads among objects of any kind.
+    pub fn all<'v>(objects: impl IntoIterator<Item = &'v Value>) -> Vec<Workload> {
+        objects.into_iter().filter_map(Workload::read).collect()
+    }
+
+    /// The workload of a converted service.
+    pub fn of(service: &Service) -> Option<Workload> {
+        Workload::read(service.objects.last()?)
+    }
+
+    /// The whole object, for applying and comparing it.
+    pub fn json(&self) -> &Value {
+        &self.json
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.kind == WorkloadKind::Job
+    }
+
+    /// Whether it is a Job that will start no more pods.
+    pub fn is_finished(&self) -> bool {
+        self.has_completed || self.has_failed
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.annotation(STOPPED).is_some()
+    }
+
+    pub fn is_scaled_to_zero(&self) -> bool {
+        self.replicas == Some(0)
+    }
+
+    pub fn pod_annotation(&self, key: &str) -> Option<&str> {
+        self.template.metadata.as_ref()?.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    pub fn dependencies(&self) -> Vec<(String, Condition)> {
+        self.annotation(DEPENDS_ON_ANNOTATION).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The dependencies that have `restart: true`.
+    pub fn restarts_with(&self) -> impl Iterator<Item = &str> {
+        self.annotation(RESTARTS_WITH_ANNOTATION).unwrap_or_default().split_terminator(',')
+    }
+
+    /// A Deployment unless the fixture has a kind.
+    #[cfg(test)]
+    pub fn fixture(mut object: Value) -> Workload {
+        if object.identity().kind.is_empty() {
+            object["kind"] = "Deployment".into();
+        }
+        Workload::read(&object).unwrap()
+    }
+}
+
+impl PartialEq for Workload {
+    fn eq(&self, other: &Workload) -> bool {
+        self.json == other.json
+    }
+}
+
+impl ResourceExt for Workload {
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+impl PodSpecExt for Workload {
+    fn pod_spec(&self) -> Option<&PodSpec> {
+        self.template.spec.as_ref()
+    }
+}
+
+impl Object for Workload {
+    fn identity(&self) -> Identity<'_> {
+        self.json.identity()
+    }
+
+    fn label_value(&self, key: &str) -> Option<&str> {
+        self.label(key)
+    }
+}
+
+/// The pod template of an object of any kind as JSON, or null.
+pub fn template(object: &Value) -> &Value {
+    &object["spec"]["template"]
+}

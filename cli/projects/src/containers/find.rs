@@ -1,0 +1,62 @@
+//! Finds the containers of services.
+
+use super::container::Container;
+use crate::cluster::object::Object as _;
+use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::ServiceSpec as _;
+use anyhow::Context as _;
+use skiff_client::kinds::{ObjectMeta, Pod, PodTemplateSpec, ResourceExt as _};
+use skiff_compose::dns_label;
+use skiff_operations::failure;
+
+pub fn of_pod(pod: &Pod) -> impl Iterator<Item = Container> {
+    pod.specs().map(|spec| Container::new(pod, &spec.name))
+}
+
+/// The containers of these services, or of all.
+pub async fn list(objects: &Objects, services: &[String]) -> failure::Result<Vec<Container>> {
+    let pods = objects.pods().await?;
+    Ok(select(&pods, services))
+}
+
+fn select(pods: &[Pod], services: &[String]) -> Vec<Container> {
+    let is_wanted =
+        |found: &Container| services.is_empty() || services.iter().any(|name| dns_label(name) == found.service);
+    pods.iter().flat_map(of_pod).filter(is_wanted).collect()
+}
+
+/// Like [`list`], with the pod templates of stopped services under the names of their workloads.
+pub async fn with_stopped(objects: &Objects, services: &[String]) -> failure::Result<Vec<Container>> {
+    let (mut pods, workloads) = tokio::try_join!(objects.pods(), objects.workloads())?;
+    for workload in workloads.iter().filter(|workload| workload.is_stopped()) {
+        // A Job keeps a pod that has ended.
+        if pods.iter().any(|pod| pod.service() == workload.service()) {
+            continue;
+        }
+
+        let PodTemplateSpec { metadata, spec } = *workload.template.clone();
+        let metadata = ObjectMeta { name: Some(workload.name().into()), ..metadata.unwrap_or_default() };
+        pods.push(Pod { metadata, spec, status: None });
+    }
+    Ok(select(&pods, services))
+}
+
+/// The running containers of these services, or of all. Those of one service are in the order of `--index`.
+pub async fn all_running(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<Container>> {
+    let mut containers = list(objects, services).await?;
+    containers.retain(|container| container.is_running() && !container.pod.is_being_deleted());
+    containers.sort_by_key(|found| (found.service.clone(), std::cmp::Reverse(found.pod.created_at())));
+    Ok(containers)
+}
+
+/// The running containers of a service, newest first, or only the one with this index from 1.
+pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Container>> {
+    let containers = all_running(objects, &[service.to_owned()]).await?;
+    anyhow::ensure!(!containers.is_empty(), "the service {service} is not running; see `skiff compose ps`");
+
+    let Some(index) = index else { return Ok(containers) };
+    let found = containers
+        .get(index.wrapping_sub(1))
+        .with_context(|| format!("--index of {service} is from 1 to {}", containers.len()))?;
+    Ok(vec![found.clone()])
+}

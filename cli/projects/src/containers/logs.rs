@@ -1,0 +1,100 @@
+//! Prints the merged logs of a project's present and replaced pods, with a prefix on each line.
+
+use super::container::Container;
+use crate::cluster::object::Object as _;
+use crate::cluster::objects::Objects;
+use anyhow::ensure;
+use jiff::Timestamp;
+use skiff_client::kinds::{Pod, ResourceExt as _};
+use skiff_compose::{ONE_OFF_LABEL, SERVICE_LABEL, dns_label};
+use skiff_console::print::print_bytes;
+use skiff_logs::{Follow, Query, Source};
+use skiff_operations::lines::LineReader;
+use skiff_operations::logs::{Format, TailScope, print_current, print_merged};
+
+#[derive(Default)]
+pub struct LogOptions {
+    /// Empty means all.
+    pub services: Vec<String>,
+    pub follow: bool,
+    pub tail_lines: Option<usize>,
+    pub timestamps: bool,
+    pub no_log_prefix: bool,
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    /// Only the current run of each container.
+    pub current: bool,
+    pub hides_replaced: bool,
+}
+
+impl LogOptions {
+    /// Follows what runs now or later.
+    pub fn follow_all() -> LogOptions {
+        LogOptions { follow: true, current: true, ..LogOptions::default() }
+    }
+
+    fn prefix(&self, pod: &Source, container: &str) -> String {
+        match pod.labels.get(SERVICE_LABEL) {
+            _ if self.no_log_prefix => String::new(),
+            Some(service) if service == container => format!("{} | ", pod.name),
+            _ => format!("{}/{container} | ", pod.name),
+        }
+    }
+}
+
+/// Whether a pod is gone or terminating, and its service has another one among `pods`.
+fn is_replaced(pod: &Source, pods: &[Pod]) -> bool {
+    let siblings =
+        || pods.iter().filter(|other| pod.labels.get(SERVICE_LABEL).is_some_and(|name| name == other.service()));
+    let is_terminating = siblings().any(|other| other.uid() == pod.uid && other.is_being_deleted());
+
+    (pod.is_gone || is_terminating) && siblings().any(|other| !other.is_being_deleted())
+}
+
+pub async fn print(objects: &Objects, options: &LogOptions) -> anyhow::Result<()> {
+    let query = Query {
+        label_selector: objects.selector().labels,
+        containers: options.services.iter().map(|name| dns_label(name)).collect::<Vec<_>>().join(","),
+        since_time: options.since,
+        tail_lines: options.tail_lines,
+        follow: if options.follow { Follow::Always } else { Follow::No },
+        ..Query::default()
+    };
+
+    let successors = if options.hides_replaced { objects.pods().await? } else { Vec::new() };
+    let format = Format {
+        prefix: &|pod, container| options.prefix(pod, container),
+        // `run --rm` leaves nothing behind.
+        is_shown: &|pod| !(pod.is_gone && pod.labels.contains_key(ONE_OFF_LABEL) || is_replaced(pod, &successors)),
+        timestamps: options.timestamps,
+        until: options.until,
+        tail_scope: TailScope::Container,
+        requires_pods: true,
+    };
+
+    let pods = if options.current {
+        print_current(&objects.api, &query, &format, None).await?
+    } else {
+        print_merged(&objects.api, &query, &format).await?
+    };
+    ensure!(pods > 0, "no such pods in the project {}; see `skiff compose ps`", objects.project);
+    Ok(())
+}
+
+/// Follows one container's log. Fails only if the output is closed; an unavailable log gets a warning.
+pub async fn copy(objects: &Objects, container: &Container) -> anyhow::Result<()> {
+    let path = container.path(objects, "log", &["follow"], &[]);
+    let error = match objects.api.stream(&path, "*/*").await.map(LineReader::new) {
+        Err(error) => error.into(),
+        Ok(mut lines) => loop {
+            match lines.next().await {
+                Ok(Some(line)) => print_bytes(&[&line[..], b"\n"].concat())?,
+                Ok(None) => return Ok(()),
+                Err(error) => break error,
+            }
+        },
+    };
+
+    eprintln!("warning: {}: {error:#}", container.pod.name());
+    Ok(())
+}

@@ -1,0 +1,36 @@
+//! Accessors for Services.
+
+use skiff_client::kinds::{LoadBalancerIngress, Service, ServicePort};
+use skiff_types::keys::LOOPBACK_CONDITION;
+
+pub trait ServiceExt {
+    fn has_type(&self, name: &str) -> bool;
+    fn ports(&self) -> &[ServicePort];
+    /// The addresses of a load balancer.
+    fn balancers(&self) -> &[LoadBalancerIngress];
+    /// The entries that nodes serve on their loopback, separated by commas.
+    fn on_loopback(&self) -> &str;
+
+    fn is_load_balancer(&self) -> bool {
+        self.has_type("LoadBalancer")
+    }
+}
+
+impl ServiceExt for Service {
+    fn has_type(&self, name: &str) -> bool {
+        self.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some(name))
+    }
+
+    fn ports(&self) -> &[ServicePort] {
+        self.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
+    }
+
+    fn balancers(&self) -> &[LoadBalancerIngress] {
+        self.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref()).unwrap_or_default()
+    }
+
+    fn on_loopback(&self) -> &str {
+        let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.find(|condition| condition.type_ == LOOPBACK_CONDITION).map_or("", |found| &found.message)
+    }
+}

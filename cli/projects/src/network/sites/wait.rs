@@ -1,0 +1,232 @@
+//! Waits until each site of a deployment serves.
+//!
+//! A response alone proves too little, because it may come from another namespace that owns the host. The servers'
+//! list of problems knows that, and gives the cause of a failure.
+
+use super::ingress::{IngressExt as _, service_of_site};
+use super::request::{self, Reply};
+use super::urls::{ingress_ports, url};
+use crate::cluster::objects::Objects;
+use crate::cluster::waiting::Waiting;
+use crate::cluster::workload::Workload;
+use anyhow::{Context as _, bail};
+use futures_util::future::{join_all, try_join_all};
+use hyper::{StatusCode, Uri};
+use skiff_base::escape::Escape as _;
+use skiff_client::kinds::{Ingress, ResourceExt as _, decode};
+use skiff_compose::{Conversion, is_site};
+use skiff_health::{Problem, Report, Severity, SiteState, Subject, SubjectKind};
+use skiff_json::Value;
+use skiff_operations::health::{self, Part};
+use skiff_operations::polling::Poller;
+use skiff_types::meta;
+use std::net::IpAddr;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The time for a program without a health check to start, or for an ACME order.
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// The time for all nodes to get a new route, and for the list of problems to reflect the deployment.
+const PROPAGATION: Duration = Duration::from_secs(5);
+const ADDRESSES_MAX: usize = 16;
+
+/// The servers' verdict on a site.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Verdict {
+    Up,
+    /// No reason is known why it would not serve.
+    Open,
+    /// It is down, or not listed yet.
+    Down,
+    /// Its certificate cannot be obtained, and the next attempt is minutes away.
+    Hopeless,
+}
+
+#[derive(Debug, PartialEq)]
+enum Decision {
+    Served(IpAddr, StatusCode),
+    /// The servers see it up, but this machine reaches no proxy.
+    NotRequested,
+    Wait,
+    Fail,
+}
+
+fn decide(replies: &[(IpAddr, Reply)], verdict: Verdict, elapsed: Duration) -> Decision {
+    let has_failure = replies.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)));
+    let served = replies.iter().find_map(|(address, reply)| match reply {
+        Reply::Served(status) => Some(Decision::Served(*address, *status)),
+        _ => None,
+    });
+    let has_propagated = elapsed >= PROPAGATION;
+
+    match (verdict, served) {
+        (Verdict::Hopeless, _) if has_propagated => Decision::Fail,
+        (Verdict::Hopeless | Verdict::Down, _) => Decision::Wait,
+        (_, Some(served)) if !has_failure || has_propagated => served,
+        (Verdict::Up, None) if !has_failure && !replies.is_empty() && has_propagated => Decision::NotRequested,
+        _ => Decision::Wait,
+    }
+}
+
+/// The verdict on a site, with its problem and the one that causes that.
+fn verdict<'r>(report: &'r Report, subject: &Subject) -> (Verdict, Vec<&'r Problem>) {
+    let problem_of = |subject: &Subject| report.problems.iter().find(|problem| problem.subject == *subject);
+    let problem = problem_of(subject);
+    let cause = problem.and_then(|problem| problem_of(problem.cause.as_ref()?));
+    let lacks_certificate = cause
+        .is_some_and(|cause| cause.subject.kind == SubjectKind::Certificate && cause.severity == Severity::Critical);
+
+    let verdict = match report.sites.iter().find(|site| site.subject == *subject).map(|site| site.state) {
+        _ if lacks_certificate => Verdict::Hopeless,
+        Some(SiteState::Up) => Verdict::Up,
+        Some(SiteState::Down) | None => Verdict::Down,
+        Some(_) => Verdict::Open,
+    };
+    (verdict, problem.into_iter().chain(cause).collect())
+}
+
+/// The Ingresses and Services through which the requests of the sites pass.
+pub fn routes(conversion: &Conversion) -> impl Iterator<Item = &Value> {
+    conversion.objects().filter(|object| is_site(object)).flat_map(|ingress| {
+        let backend =
+            decode::<Ingress>(ingress).first_path().and_then(|entry| Some(entry.backend.service.clone()?.name));
+        let is_backend =
+            move |object: &&Value| meta::kind(object) == "Service" && backend.as_deref() == Some(meta::name(object));
+        conversion.objects().filter(is_backend).chain([ingress])
+    })
+}
+
+/// Returns a line for each site of the services that run. A project without sites costs no request.
+pub async fn until_served(objects: &Objects, conversion: &Conversion, waiting: Waiting) -> anyhow::Result<Vec<String>> {
+    let runs = |workload: Workload| !workload.is_scaled_to_zero() && !workload.is_stopped();
+    let running = conversion.services.iter().filter(|service| Workload::of(service).is_some_and(runs));
+    let sites: Vec<Ingress> =
+        running.flat_map(|service| &service.objects).filter(|object| is_site(object)).map(decode).collect();
+    if sites.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let ports = ingress_ports(objects).await?;
+    let poller = Poller::new(INTERVAL, TIMEOUT.min(waiting.timeout));
+    try_join_all(sites.iter().map(async |ingress| {
+        let url = url(ingress, ports).with_context(|| {
+            format!(
+                "no node has the Ingress port for {}; check --ingress-http-port and --ingress-https-port",
+                ingress.host()
+            )
+        })?;
+
+        let _step = waiting.progress.step(format!("requesting {url}"));
+        let outcome = wait_for(objects, ingress, &url, poller).await?;
+        Ok(format!("{}: {url} ({outcome})", service_of_site(ingress).unwrap_or_default()))
+    }))
+    .await
+}
+
+async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, poller: Poller) -> anyhow::Result<String> {
+    let namespace = &objects.api.namespace;
+    let subject = Subject::new(SubjectKind::Site, namespace, ingress.host());
+    let uri: Uri = url.parse()?;
+
+    loop {
+        let live = objects
+            .named::<Ingress>(ingress.name())
+            .await?
+            .with_context(|| format!("the Ingress of {url} was deleted"))?;
+        let addresses = live.ips().filter_map(|ip| ip.parse::<IpAddr>().ok()).take(ADDRESSES_MAX);
+        let requests = addresses.map(async |address| (address, request::get(&uri, address).await));
+        let (replies, report) =
+            tokio::join!(join_all(requests), health::read(&objects.api, Part::Namespace(namespace)));
+
+        let (verdict, problems) = match &report {
+            Ok(report) => verdict(report, &subject),
+            // A server of an earlier release has no list.
+            Err(_) if poller.elapsed() >= PROPAGATION => (Verdict::Open, Vec::new()),
+            Err(_) => (Verdict::Down, Vec::new()),
+        };
+
+        match decide(&replies, verdict, poller.elapsed()) {
+            Decision::Served(address, status) => {
+                for failure in failures(&replies) {
+                    eprintln!("warning: {url} does not serve at {}", failure.one_line());
+                }
+                if let Err(error) = &report {
+                    eprintln!("warning: cannot confirm that {url} leads to this project: {error:#}");
+                }
+                return Ok(format!("{status} from {address}"));
+            }
+            Decision::NotRequested => {
+                eprintln!("warning: {url} was not requested, because this machine reaches no node on its port");
+                return Ok("not requested; the servers report it as up".into());
+            }
+            Decision::Wait if !poller.has_expired() => poller.pause().await,
+            Decision::Wait | Decision::Fail => bail!("{}", explain(ingress, url, &replies, &problems)),
+        }
+    }
+}
+
+fn failures(replies: &[(IpAddr, Reply)]) -> impl Iterator<Item = String> {
+    replies.iter().filter_map(|(address, reply)| match reply {
+        Reply::Failed(reason) => Some(format!("{address}: {reason}")),
+        _ => None,
+    })
+}
+
+fn explain(ingress: &Ingress, url: &str, replies: &[(IpAddr, Reply)], problems: &[&Problem]) -> String {
+    let name = service_of_site(ingress).unwrap_or_default();
+    let is_unreachable = !replies.is_empty() && replies.iter().all(|(_, reply)| *reply == Reply::Unreachable);
+    let failure = failures(replies).next().map(|failure| format!(" at {failure}"));
+
+    let mut lines = vec![format!("{url} does not serve {name}{}", failure.as_deref().unwrap_or_default())];
+    lines.extend(problems.iter().map(|problem| health::line(problem)));
+    if is_unreachable {
+        lines.push("this machine reaches no node on its port".into());
+    }
+
+    if problems.iter().any(|problem| problem.subject.kind == SubjectKind::Certificate) {
+        lines.push("to serve it without a certificate, set `https: false` under x-skiff".into());
+    } else if failure.is_some() {
+        lines.push(format!(
+            "check `port` under x-skiff and `skiff compose logs {name}`; a program that starts slowly needs a healthcheck"
+        ));
+    } else if problems.is_empty() {
+        lines.push("`skiff status` shows the state of the site".into());
+    }
+    lines.iter().map(|line| line.one_line()).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_needs_a_response_and_no_objection_of_the_servers() {
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let served = || Decision::Served(address, StatusCode::OK);
+        let reply = |letter| match letter {
+            's' => (address, Reply::Served(StatusCode::OK)),
+            'f' => (address, Reply::Failed(String::new())),
+            _ => (address, Reply::Unreachable),
+        };
+
+        for (letters, verdict, is_late, expected) in [
+            ("ss", Verdict::Open, false, served()),
+            ("us", Verdict::Up, false, served()),
+            ("sf", Verdict::Up, false, Decision::Wait),
+            ("sf", Verdict::Up, true, served()),
+            ("ss", Verdict::Down, true, Decision::Wait),
+            ("ff", Verdict::Up, true, Decision::Wait),
+            ("", Verdict::Up, true, Decision::Wait),
+            ("uu", Verdict::Up, false, Decision::Wait),
+            ("uu", Verdict::Up, true, Decision::NotRequested),
+            ("uu", Verdict::Open, true, Decision::Wait),
+            ("uf", Verdict::Up, true, Decision::Wait),
+            ("ff", Verdict::Hopeless, false, Decision::Wait),
+            ("ff", Verdict::Hopeless, true, Decision::Fail),
+        ] {
+            let replies: Vec<_> = letters.chars().map(reply).collect();
+            let elapsed = if is_late { PROPAGATION } else { Duration::ZERO };
+            assert_eq!(decide(&replies, verdict, elapsed), expected, "{letters} {verdict:?} {is_late}");
+        }
+    }
+}

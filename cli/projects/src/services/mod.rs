@@ -1,0 +1,9 @@
+//! Stops, starts and signals the services that are deployed.
+
+pub mod attached;
+pub mod ended;
+pub mod in_place;
+pub mod kill;
+pub mod lifecycle;
+pub mod order;
+pub mod previous_nodes;

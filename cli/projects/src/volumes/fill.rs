@@ -1,0 +1,85 @@
+//! Gives new volumes their first content, before any service changes.
+
+use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::{ServiceSpec as _, image_of};
+use crate::cluster::workload::Workload;
+use crate::containers::{Container, copy, exec, helper};
+use crate::project::survey::Survey;
+use anyhow::{Context as _, bail};
+use skiff_client::kinds::PodSpecExt as _;
+use skiff_compose::Conversion;
+use skiff_console::progress::ProgressArgs;
+use skiff_json::json;
+use skiff_operations::failure::if_permitted;
+use std::io;
+
+pub const MOUNT_POINT: &str = "/skiff-volume";
+/// For services whose image has no `sh` or `tar`.
+pub const FALLBACK_IMAGE: &str = "busybox:stable";
+pub const IDLE: [&str; 3] = ["sh", "-c", "trap exit TERM; sleep 86400 & wait"];
+
+/// Copies the folders of this machine. The record lists each PVC until then, so that an interrupted copy is repeated.
+pub async fn from_folders(
+    objects: &Objects,
+    survey: &mut Survey,
+    conversion: &Conversion,
+    progress: ProgressArgs,
+) -> anyhow::Result<()> {
+    for (claim, source) in &conversion.fills {
+        let mut workloads = conversion.objects().filter_map(Workload::read);
+        let user = workloads.find(|workload| workload.claim_names().any(|name| name == claim));
+        let Some(workload) = user else { continue };
+
+        let about = format!("copying {} to the volume {claim}", source.display());
+        let _step = progress.step(&about);
+        let name = source.file_name().filter(|_| source.is_file()).map_or(".".into(), |name| name.to_string_lossy());
+        let copy = async |helper: &Container| copy::upload(objects, helper, source, MOUNT_POINT, &name, true).await;
+        with_volume(objects, &workload, claim, copy).await.context(about)?;
+
+        survey.stored.record.unfilled.remove(claim);
+        survey.stored.save(objects).await?;
+    }
+    Ok(())
+}
+
+/// Runs `copy` in a pod that mounts the claim on a node where the workload can run, and syncs the result.
+pub async fn with_volume(
+    objects: &Objects,
+    workload: &Workload,
+    claim: &str,
+    copy: impl AsyncFn(&Container) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let main_container = workload.containers().first().context("the service has no container")?;
+    for image in [image_of(main_container), FALLBACK_IMAGE] {
+        let mut pod = helper::pod(objects, image, &IDLE);
+        pod["spec"]["nodeSelector"] = json!(workload.node_selector());
+        let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        pod["spec"]["volumes"] = workload.claim_names().map(volume).collect();
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": claim, "mountPath": MOUNT_POINT}]);
+
+        // Only root can keep the owners. Where that is denied, the files belong to the service's user.
+        let mut as_root = pod.clone();
+        as_root["spec"]["containers"][0]["securityContext"] = json!({"runAsUser": 0});
+        if if_permitted(objects.create_pod(&as_root, true).await)?.is_some() {
+            pod = as_root;
+        } else if let Some(user) = main_container.security_context.as_ref().and_then(|security| security.run_as_user) {
+            pod["spec"]["containers"][0]["securityContext"]["runAsUser"] = user.into();
+        }
+
+        let is_done = helper::with_pod(objects, &pod, async |helper| {
+            let shell = async |script: &str| {
+                exec::check(objects, &helper, &["sh", "-c", script], Box::new(io::empty()), &mut io::sink()).await
+            };
+            if shell("command -v tar && command -v sync").await.is_err() {
+                return Ok(false);
+            }
+            copy(&helper).await?;
+            shell(&format!("sync -f {MOUNT_POINT} 2>/dev/null || sync")).await?;
+            Ok(true)
+        });
+        if is_done.await? {
+            return Ok(());
+        }
+    }
+    bail!("neither the service's image nor {FALLBACK_IMAGE} can run `sh` and `tar`")
+}
