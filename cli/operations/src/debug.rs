@@ -1,53 +1,38 @@
 //! The client of the servers' debug API, and the failing tasks in its reports.
 
-use crate::connection::encode;
-use anyhow::{Context as _, anyhow};
+use crate::admin;
+use crate::timeout::within;
+use anyhow::anyhow;
 use serde::Serialize;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiError};
-use skiff_daemon::debug::{DebugRequest, MachineReport, PATH, ProcessReport};
+use skiff_client::{Api, Error};
 use skiff_health::{Problem, observed};
-use skiff_json::json;
+use skiff_routes::debug::{DebugRequest, LIST, MachineReport, ProcessReport, QUERY};
 use std::time::Duration;
 
 /// A server waits 2 s for the other machines.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn within<T>(limit: Duration, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let response = tokio::time::timeout(limit, request).await;
-    response.ok().with_context(|| format!("no response within {} s", limit.as_secs()))?
-}
-
-/// The limit is longer than an election, and than a server waits for a quorum before it lists the members.
-pub async fn in_time<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    within(Duration::from_secs(5), request).await
-}
-
 /// Lists every server and node with its processes, without their logs. This needs no quorum.
 pub async fn machines(api: &Api) -> anyhow::Result<Vec<MachineReport>> {
-    let explain = |error: anyhow::Error| match error.downcast_ref::<ApiError>().map(|error| error.code) {
-        Some(403) => anyhow!("this needs the role cluster-admin"),
-        Some(404) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
-        _ => error,
-    };
-    let response = within(REQUEST_TIMEOUT, api.get(PATH)).await.map_err(explain)?;
-    Ok(skiff_json::from_value(response)?)
+    within(REQUEST_TIMEOUT, api.request(&LIST, &())).await.map_err(|error| match error {
+        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
+        error => admin::explain(error),
+    })
 }
 
 /// Sends `request` to the processes of one server or node.
 pub async fn query(api: &Api, machine: &MachineReport, request: &DebugRequest) -> anyhow::Result<Vec<ProcessReport>> {
     // A machine that missed the list's deadline may only be slow, so it gets a second, short chance.
     let limit = if request.with_log && machine.error.is_none() { LOG_TIMEOUT } else { REQUEST_TIMEOUT };
-    let path = format!("{PATH}/{}/{}", encode(&machine.kind), encode(&machine.name));
-    let response = within(limit, api.post(&path, &json!(request))).await?;
-    Ok(skiff_json::from_value(response)?)
+    Ok(within(limit, api.request(&QUERY.at((machine.kind, machine.name.clone())), request)).await?)
 }
 
 /// Names each part of a machine that reported an error, as in `node a1: no response within 2 s`.
 pub fn errors(machine: &MachineReport) -> Vec<String> {
     let name = &machine.name;
-    let kind = machine.kind.trim_end_matches('s');
+    let kind = machine.kind.noun();
     let of_process = |report: &ProcessReport| Some(format!("{} of {name}: {}", report.process, report.error.as_ref()?));
 
     let of_machine = machine.error.iter().map(|error| format!("{kind} {name}: {error}"));
@@ -93,6 +78,7 @@ pub fn failing_tasks(machines: &[MachineReport]) -> Vec<FailingTask> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_json::json;
 
     #[test]
     fn only_a_task_that_keeps_failing_is_persistent() {

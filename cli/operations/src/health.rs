@@ -1,13 +1,13 @@
 //! Reads the cluster's list of problems, and prints it. No command adds a judgement of its own.
 
-use crate::connection::encode;
-use crate::debug::within;
+use crate::timeout::within;
 use anyhow::anyhow;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error};
 use skiff_console::table::{Column, Table};
 use skiff_health::text::duration;
-use skiff_health::{Kind, PATH, Problem, Report, Severity, SiteState};
+use skiff_health::{Kind, Problem, Report, Severity, SiteState};
+use skiff_routes::health::{Filter, REPORT};
 use skiff_types::plural::count;
 use std::time::Duration;
 
@@ -56,20 +56,16 @@ pub enum Part<'n> {
 }
 
 pub async fn read(api: &Api, part: Part<'_>) -> anyhow::Result<Report> {
-    let path = match part {
-        Part::All => PATH.into(),
-        Part::Namespace(name) => format!("{PATH}?namespace={}", encode(name)),
-        Part::Machine(name) => format!("{PATH}?machine={}", encode(name)),
-    };
-    let explain = |error: anyhow::Error| match error.downcast_ref() {
-        Some(ApiError { code: 404, .. }) => {
-            anyhow!("the server runs an older release; upgrade it with `skiff upgrade`")
-        }
-        _ => error,
+    let filter = match part {
+        Part::All => Filter::default(),
+        Part::Namespace(name) => Filter { namespace: name.into(), ..Filter::default() },
+        Part::Machine(name) => Filter { machine: name.into(), ..Filter::default() },
     };
 
-    let response = within(REQUEST_TIMEOUT, api.get(&path)).await.map_err(explain)?;
-    Ok(skiff_json::from_value(response)?)
+    within(REQUEST_TIMEOUT, api.request(&REPORT, &filter)).await.map_err(|error| match error {
+        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
+        error => error.into(),
+    })
 }
 
 /// The list, or why it could not be read. In JSON, that is `null`.

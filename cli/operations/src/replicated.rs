@@ -1,12 +1,13 @@
 //! The requests and checks with which moves and restores reach replicated volumes.
 
-use crate::errors::is_missing;
-use crate::volumes;
+use crate::admin;
 use anyhow::{Context as _, ensure};
 use serde::de::DeserializeOwned;
-use skiff_client::Api;
+use skiff_client::{Api, ResultExt as _};
 use skiff_console::units::binary_bytes;
 use skiff_json::json;
+use skiff_routes::storage::STATUS;
+use skiff_routes::volumes::REPLICATED;
 use skiff_storage::status::{Health, MachineState, Status};
 use skiff_types::volume_moves::MovedVolume;
 use skiff_types::volume_restores::{ReplicatedAction, ReplicatedRequest};
@@ -17,7 +18,8 @@ pub async fn call<T: DeserializeOwned>(
     volume: &MovedVolume,
     action: ReplicatedAction,
 ) -> anyhow::Result<T> {
-    volumes::call(api, &format!("replicated/{node}"), json!(ReplicatedRequest { action, volume: volume.clone() })).await
+    let request = ReplicatedRequest { action, volume: volume.clone() };
+    Ok(skiff_json::from_value(admin::request(api, &REPLICATED.at(node), &request).await?)?)
 }
 
 /// The state of the replicated storage.
@@ -31,12 +33,8 @@ impl From<Status> for Pool {
 
 impl Pool {
     pub async fn load(api: &Api) -> anyhow::Result<Pool> {
-        match api.get(skiff_storage::request::PATH).await {
-            Err(error) if is_missing(&error) => Ok(Pool(Status::default())),
-            status => {
-                Ok(Pool(skiff_json::from_value(status.context("reading the status of the replicated storage")?)?))
-            }
-        }
+        let status = api.request(&STATUS, &()).await.if_found();
+        Ok(Pool(status.context("reading the status of the replicated storage")?.unwrap_or_default()))
     }
 
     pub fn is_enabled(&self) -> bool {

@@ -1,23 +1,15 @@
 //! The requests about replicated storage that several commands make.
 
-use anyhow::anyhow;
-use skiff_client::{Api, ApiError};
-use skiff_json::json;
-use skiff_storage::request::{PATH, Request};
+use crate::admin;
+use skiff_client::kinds::CSIDriver;
+use skiff_client::{Api, Error};
+use skiff_routes::storage::{CHANGE, STATUS};
+use skiff_storage::request::Request;
 use skiff_storage::status::Status;
 use skiff_types::replicated::DRIVER;
 
-fn explain(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref() {
-        Some(ApiError { code: 403, .. }) => anyhow!("this needs the role cluster-admin"),
-        Some(ApiError { code: 404, .. }) => anyhow!("the server runs an older release; run `skiff upgrade`"),
-        Some(ApiError { code: 409, status }) => anyhow!("{}", status["message"].as_str().unwrap_or_default()),
-        _ => error,
-    }
-}
-
 pub async fn status(api: &Api) -> anyhow::Result<Status> {
-    Ok(skiff_json::from_value(api.get(PATH).await.map_err(explain)?)?)
+    admin::request(api, &STATUS, &()).await
 }
 
 pub async fn status_if_enabled(api: &Api) -> anyhow::Result<Option<Status>> {
@@ -26,14 +18,14 @@ pub async fn status_if_enabled(api: &Api) -> anyhow::Result<Option<Status>> {
 
 /// Also false for a user who may not know.
 pub async fn is_enabled(api: &Api) -> anyhow::Result<bool> {
-    match api.get(&format!("/apis/storage.k8s.io/v1/csidrivers/{DRIVER}")).await {
+    match api.all::<CSIDriver>().get(DRIVER).await {
         Ok(_) => Ok(true),
-        Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 403 | 404, .. })) => Ok(false),
-        Err(error) => Err(error),
+        Err(Error::Forbidden(_) | Error::NotFound(_)) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// Returns lines that describe the machines after the change.
 pub async fn request(api: &Api, request: Request) -> anyhow::Result<Vec<String>> {
-    Ok(skiff_json::from_value(api.post(PATH, &json!(request)).await.map_err(explain)?)?)
+    admin::request(api, &CHANGE, &request).await
 }

@@ -1,29 +1,20 @@
 //! The requests that the volume commands share.
 
-use anyhow::{anyhow, ensure};
+use crate::admin;
+use anyhow::ensure;
 use futures_util::future::join_all;
-use serde::de::DeserializeOwned;
-use skiff_client::{Api, ApiError};
+use skiff_client::Api;
+use skiff_client::kinds::CSIDriver;
 use skiff_json::{Value, json};
-use skiff_server::volumes::PATH;
+use skiff_routes::volumes::{REPLICATED_TRASH, SURVEY};
 use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
 use skiff_types::volume_classes::{Class, PROVISIONED_BY, image_spec};
 use skiff_types::volume_moves::{MovedVolume, Survey, TrashEntry};
 use skiff_view::{Key, View};
 
-pub async fn call<T: DeserializeOwned>(api: &Api, action: &str, body: Value) -> anyhow::Result<T> {
-    let response = api.post(&format!("{PATH}/{action}"), &body).await.map_err(|error| match error.downcast_ref() {
-        Some(ApiError { code: 403, .. }) => anyhow!("this needs the role cluster-admin"),
-        Some(ApiError { code: 404, .. }) => anyhow!("the server runs an older release; run `skiff upgrade`"),
-        Some(ApiError { code: 409, status }) => anyhow!("{}", status["message"].as_str().unwrap_or_default()),
-        _ => error,
-    });
-    Ok(skiff_json::from_value(response?)?)
-}
-
 /// Queries a node's space and trash, and measures these directories.
 pub async fn survey(api: &Api, node: &str, directories: &[&str]) -> anyhow::Result<Survey> {
-    call(api, &format!("survey/{node}"), json!(directories)).await
+    admin::request(api, &SURVEY.at(node), &directories.iter().map(ToString::to_string).collect()).await
 }
 
 /// An entry of the trash, and its node. That of the replicated storage has none.
@@ -50,10 +41,9 @@ pub async fn trash(api: &Api, view: &View) -> Vec<Trashed> {
 }
 
 async fn replicated_trash(api: &Api) -> anyhow::Result<Vec<TrashEntry>> {
-    match api.get(&format!("/apis/storage.k8s.io/v1/csidrivers/{}", Class::Replicated.driver())).await {
-        Ok(_) => call(api, "replicated-trash", Value::Null).await,
-        Err(error) if crate::errors::is_missing(&error) => Ok(Vec::new()),
-        Err(error) => Err(error),
+    match api.all::<CSIDriver>().get_opt(Class::Replicated.driver()).await? {
+        Some(_) => admin::request(api, &REPLICATED_TRASH, &()).await,
+        None => Ok(Vec::new()),
     }
 }
 

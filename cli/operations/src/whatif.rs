@@ -1,12 +1,13 @@
 //! Scheduling simulation for CLI commands: runs the real scheduler on a mutable copy of the cluster state.
 
-use crate::objects::items;
+use crate::failure::{self, During as _, if_permitted};
 use anyhow::Context as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Selector, kinds};
 use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
 use skiff_types::fencing::SPARE_FOR;
 use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
+use skiff_types::meta;
 use skiff_types::suspicion::SUSPECTED;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
@@ -28,6 +29,23 @@ const RESOURCES: [(&str, &str); 7] = [
 const WORKLOADS: [(&str, &str); 4] =
     [("apps", "deployments"), ("apps", "replicasets"), ("apps", "statefulsets"), ("", "replicationcontrollers")];
 
+async fn list_all(api: &Api, resources: &[(&str, &str)]) -> failure::Result<Vec<(Resource, Value)>> {
+    let mut requests = Vec::new();
+    for (group, plural) in resources {
+        let version = if group.is_empty() { "v1".to_owned() } else { format!("{group}/v1") };
+        let collection = api.dynamic(&version, plural, "");
+        requests.push(async move { collection.list(&Selector::ALL).await });
+    }
+    let lists = futures_util::future::join_all(requests).await;
+
+    let mut objects = Vec::new();
+    for (&(group, plural), list) in resources.iter().zip(lists) {
+        let list = list.during(|| format!("reading the {plural}"))?;
+        objects.extend(list.into_iter().map(|object| (Resource::new(group, "v1", plural), object)));
+    }
+    Ok(objects)
+}
+
 #[derive(Default)]
 pub struct WhatIf {
     pub view: View,
@@ -37,52 +55,40 @@ pub struct WhatIf {
 }
 
 impl WhatIf {
-    pub async fn load(api: &Api) -> anyhow::Result<WhatIf> {
+    pub async fn load(api: &Api) -> failure::Result<WhatIf> {
         WhatIf::load_with(api, &[]).await
     }
 
     /// Also loads the pods' controllers, if the user may list them. Without them, no pod is known to get a spare.
-    pub async fn load_with_workloads(api: &Api) -> anyhow::Result<WhatIf> {
-        match WhatIf::load_with(api, &WORKLOADS).await {
-            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => {
-                WhatIf::load(api).await
-            }
-            result => result,
-        }
+    pub async fn load_with_workloads(api: &Api) -> failure::Result<WhatIf> {
+        WhatIf::read(api, &[], &WORKLOADS).await
     }
 
     /// Also loads resources that the scheduler does not read, given by group and plural.
-    pub async fn load_with(api: &Api, extra_resources: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
-        let mut requests = Vec::new();
-        for (group, plural) in RESOURCES.iter().chain(extra_resources) {
-            let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
-            requests.push(async move {
-                api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))
-            });
-        }
-        let lists = futures_util::future::join_all(requests).await;
+    pub async fn load_with(api: &Api, extra_resources: &[(&str, &str)]) -> failure::Result<WhatIf> {
+        WhatIf::read(api, extra_resources, &[]).await
+    }
 
-        let mut objects = Vec::new();
-        for ((group, plural), list) in RESOURCES.iter().chain(extra_resources).copied().zip(lists) {
-            let list = list?;
-            objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
-        }
+    /// The optional resources are left out unless the user may list them all.
+    async fn read(api: &Api, extra: &[(&str, &str)], optional: &[(&str, &str)]) -> failure::Result<WhatIf> {
+        let required = [&RESOURCES, extra].concat();
+        let (objects, optional) = tokio::join!(list_all(api, &required), list_all(api, optional));
+        let mut objects = objects?;
+        objects.extend(if_permitted(optional)?.unwrap_or_default());
 
         // Only a cluster with CSI volumes needs the permission to list these.
-        let needs_driver = |object: &Value| object["spec"]["csi"]["driver"].as_str().is_some_and(|name| name != DRIVER);
-        if objects.iter().any(|(_, object)| needs_driver(object)) {
-            let list = api.get("/apis/storage.k8s.io/v1/csinodes").await.context("reading the csinodes")?;
-            let resource = Resource::new("storage.k8s.io", "v1", "csinodes");
-            objects.extend(items(&list).map(|object| (resource.clone(), object.clone())));
+        let volumes = objects.iter().filter(|(resource, _)| resource.plural == "persistentvolumes");
+        let mut sources = volumes.filter_map(|(_, volume)| kinds::decode::<kinds::PersistentVolume>(volume).spec?.csi);
+        if sources.any(|source| source.driver != DRIVER) {
+            objects.extend(list_all(api, &[("storage.k8s.io", "csinodes")]).await?);
         }
-        WhatIf::of(objects)
+        Ok(WhatIf::of(objects)?)
     }
 
     pub fn of(objects: Vec<(Resource, Value)>) -> anyhow::Result<WhatIf> {
         let mut what_if = WhatIf::default();
         for (resource, object) in objects {
-            let name = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-            let key = Key::new(name("namespace"), name("name"));
+            let key = Key::new(meta::namespace(&object), meta::name(&object));
             what_if.view.apply(&resource, &key, Some(object.to_string().as_bytes()))?;
             if resource.plural == "pods" {
                 what_if.pods.insert(key, object);
@@ -128,6 +134,11 @@ impl WhatIf {
     /// The pod as returned by the API.
     pub fn object(&self, pod: &Key) -> anyhow::Result<&Value> {
         self.pods.get(pod).with_context(|| format!("there is no pod {pod}"))
+    }
+
+    /// The same pod as a type.
+    pub fn pod(&self, pod: &Key) -> anyhow::Result<kinds::Pod> {
+        Ok(kinds::decode(self.object(pod)?))
     }
 
     /// Adds a pending pod.

@@ -2,16 +2,13 @@
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use serde::de::DeserializeOwned;
-use skiff_alerts::Format;
-use skiff_alerts::admin::{self, AddRequest, Added, ReceiverStatus, Selection, TestResult};
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error};
 use skiff_console::print::{JsonArgs, print_text};
 use skiff_console::table::Table;
-use skiff_json::{Value, json};
 use skiff_operations::connection::KubeconfigArgs;
-use skiff_operations::debug;
+use skiff_operations::timeout::within;
+use skiff_routes::alerts::{self, AddRequest, Added, Format, ReceiverStatus, Selection, TestResult};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -89,17 +86,17 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Add(options) => add(options).await?,
         Verb::Ls { output, cluster } => {
-            let receivers: Vec<ReceiverStatus> = call(Api::load(&cluster.source())?.get(admin::PATH)).await?;
+            let receivers = call(Api::load(&cluster.source())?.request(&alerts::LIST, &())).await?;
             output.print(&receivers, || list(&receivers))?;
         }
         Verb::Rm { name, cluster } => {
-            let selection = json!(Selection { name: Some(name) });
-            let name: String = call(Api::load(&cluster.source())?.post(admin::REMOVE, &selection)).await?;
+            let selection = Selection { name: Some(name) };
+            let name = call(Api::load(&cluster.source())?.request(&alerts::REMOVE, &selection)).await?;
             print_text(&format!("removed {name}\n"))?;
         }
         Verb::Test { name, output, cluster } => {
-            let selection = json!(Selection { name });
-            let results: Vec<TestResult> = call(Api::load(&cluster.source())?.post(admin::TEST, &selection)).await?;
+            let selection = Selection { name };
+            let results = call(Api::load(&cluster.source())?.request(&alerts::TEST, &selection)).await?;
             output.print(&results, || test_table(&results))?;
 
             let failed = results.iter().filter(|result| result.error.is_some()).count();
@@ -125,7 +122,7 @@ async fn add(options: AddOptions) -> anyhow::Result<()> {
     let url = url.trim().to_owned();
     let request =
         AddRequest { url, name: options.name, format: options.format, ca_bundle: ca_bundle.unwrap_or_default() };
-    let Added { name, format, server } = call(api.post(admin::ADD, &json!(request))).await?;
+    let Added { name, format, server } = call(api.request(&alerts::ADD, &request)).await?;
 
     let sent = if format == Format::Heartbeat { "heartbeat" } else { "test message" };
     let hint = match format {
@@ -156,19 +153,15 @@ fn read_url() -> std::io::Result<String> {
     Ok(line)
 }
 
-async fn call<T: DeserializeOwned>(request: impl Future<Output = anyhow::Result<Value>>) -> anyhow::Result<T> {
-    let explain = |error: anyhow::Error| {
-        let Some(api_error) = error.downcast_ref::<ApiError>() else { return error };
-        match (api_error.code, api_error.status["message"].as_str()) {
-            (403, _) => anyhow!("`skiff alerts` needs the role cluster-admin"),
-            (404, _) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
-            (_, Some(message)) => anyhow!(message.one_line()),
-            (_, None) => error,
-        }
-    };
-
-    let response = debug::within(REQUEST_TIMEOUT, request).await.map_err(explain)?;
-    Ok(skiff_json::from_value(response)?)
+async fn call<T>(request: impl Future<Output = Result<T, Error>>) -> anyhow::Result<T> {
+    within(REQUEST_TIMEOUT, request).await.map_err(|error| match error {
+        Error::Forbidden(_) => anyhow!("`skiff alerts` needs the role cluster-admin"),
+        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
+        error => match error.status() {
+            Some(status) if status.has_message => anyhow!(status.message.one_line()),
+            _ => error.into(),
+        },
+    })
 }
 
 fn list(receivers: &[ReceiverStatus]) -> String {

@@ -4,7 +4,7 @@ use skiff_console::print::{JsonArgs, print_text};
 use skiff_console::table::{Column, Table};
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
-use skiff_proto::fleet as pb;
+use skiff_routes::members::Member;
 use std::process::ExitCode;
 
 /// Manage the cluster's servers
@@ -38,10 +38,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Ls { output, cluster } => {
             let members = cluster.api()?.members().await?;
-            let entry = |pb::Member { name, role, id, api_addr, status }: &_| {
-                let status = if status.is_empty() { "unknown" } else { status };
-                json!({"name": name, "role": role, "id": format!("{id:x}"), "api": api_addr, "status": status})
-            };
+            let entry = |Member { name, role, id, api_addr, status }: &_| json!({"name": name, "role": role, "id": format!("{id:x}"), "api": api_addr, "status": status});
             output.print(&members.iter().map(entry).collect::<Vec<_>>(), || table(&members))?;
         }
         Verb::Rm { name, cluster } => {
@@ -52,10 +49,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn table(members: &[pb::Member]) -> String {
-    let rows = members.iter().map(|pb::Member { name, role, id, api_addr, status }| {
-        let status = if status.is_empty() { "unknown" } else { status };
-        [name.clone(), role.clone(), format!("{id:x}"), api_addr.clone(), status.to_owned()]
+fn table(members: &[Member]) -> String {
+    let rows = members.iter().map(|Member { name, role, id, api_addr, status }| {
+        [name.clone(), role.to_string(), format!("{id:x}"), api_addr.clone(), status.to_string()]
     });
     let columns = [Column::Fit, Column::Fixed(8), Column::Fixed(16)];
     Table::new(["NAME", "ROLE", "ID", "API", "STATUS"]).columns(columns).gaps(&[3, 2, 3]).rows(rows).text()

@@ -1,11 +1,11 @@
 //! `skiff policy trace`: shows whether one pod may connect to another, and which NetworkPolicy decides.
 
 use anyhow::{Context as _, bail};
-use skiff_client::Api;
+use skiff_client::kinds::{self, PodExt as _, PodSpecExt as _, ResourceExt as _};
+use skiff_client::{Api, Selector};
 use skiff_console::print::print_text;
-use skiff_json::Value;
+use skiff_objects::network_policy::NetworkPolicy;
 use skiff_objects::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};
-use skiff_objects::network_policy::{Labels, NetworkPolicy};
 use skiff_operations::connection::ClusterArgs;
 use skiff_types::meta;
 use std::net::IpAddr;
@@ -114,43 +114,35 @@ async fn resolve_endpoint(api: &Api, text: &str) -> anyhow::Result<PodOrAddress>
     }
 
     let (namespace, name) = text.split_once('/').unwrap_or((&api.namespace, text));
-    let object = api.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
-    let is_host = meta::bool_at(&object, &["spec", "hostNetwork"]);
-    let namespace_object = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
+    let object = api.namespaced::<kinds::Pod>(namespace).get(name).await?;
+    let is_host = object.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+    let namespace_object = api.all::<kinds::Namespace>().get(namespace).await?;
 
     let pod = Pod {
         namespace: namespace.to_owned(),
-        namespace_labels: labels(&namespace_object),
-        labels: labels(&object),
+        namespace_labels: namespace_object.labels().clone(),
+        labels: object.labels().clone(),
         ports: ports(&object),
     };
-    let trace =
-        TraceEndpoint { ip: meta::str_at(&object, &["status", "podIP"]).parse().ok(), pod: (!is_host).then_some(pod) };
-    let node = meta::str_at(&object, &["spec", "nodeName"]).to_owned();
+    let ip = object.status.as_ref().and_then(|status| status.pod_ip.as_ref()?.parse().ok());
+    let trace = TraceEndpoint { ip, pod: (!is_host).then_some(pod) };
+    let node = object.node_name().unwrap_or_default().to_owned();
     Ok(PodOrAddress { name: format!("{namespace}/{name}"), trace, node, is_host })
 }
 
-fn labels(object: &Value) -> Labels {
-    let labels = meta::map_at(object, &["metadata", "labels"]).into_iter().flatten();
-    labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
-}
-
-fn ports(pod: &Value) -> Vec<(String, String, u16)> {
-    let containers = meta::list_at(pod, &["spec", "containers"]).iter();
-    let ports = containers.flat_map(|container| meta::list_at(container, &["ports"]));
+fn ports(pod: &kinds::Pod) -> Vec<(String, String, u16)> {
+    let ports = pod.containers().iter().flat_map(|container| container.ports.iter().flatten());
     let named = ports.filter_map(|port| {
-        let number = meta::i64_at(port, &["containerPort"]).and_then(|number| u16::try_from(number).ok())?;
-        let text = |field: &str| port.get(field).and_then(Value::as_str).map(str::to_owned);
-        Some((text("protocol").unwrap_or_else(|| "TCP".to_owned()), text("name")?, number))
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        Some((protocol.to_owned(), port.name.clone()?, u16::try_from(port.container_port).ok()?))
     });
     named.collect()
 }
 
 async fn policies(api: &Api, namespace: &str) -> anyhow::Result<Vec<(String, NetworkPolicy)>> {
-    let list = api.get(&format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/networkpolicies")).await;
+    let list = api.namespaced::<kinds::NetworkPolicy>(namespace).raw().list(&Selector::ALL).await;
     let list = list.with_context(|| format!("reading the network policies of {namespace}"))?;
-    let policies = meta::list_at(&list, &["items"]).iter();
-    Ok(policies.map(|policy| (meta::name(policy).to_owned(), NetworkPolicy::from(policy.clone()))).collect())
+    Ok(list.into_iter().map(|policy| (meta::name(&policy).to_owned(), NetworkPolicy::from(policy))).collect())
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
 //! `skiff secrets-encrypt`: manages the keys that encrypt Secrets at rest.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use skiff_client::Api;
 use skiff_console::print::{JsonArgs, print_text};
 use skiff_console::table::{Column, Table};
-use skiff_json::json;
-use skiff_operations::connection::{ClusterArgs, encode};
-use skiff_server::encryption::admin::{DROP, EncryptionStatus, FORGET, PATH, ROTATE};
+use skiff_operations::connection::ClusterArgs;
+use skiff_routes::encryption::{DROP, EncryptionStatus, FORGET, ROTATE, STATUS};
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -63,43 +62,33 @@ enum Verb {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let report = match options.verb {
         Verb::Status { output, cluster } => {
-            let report = fetch_report(&cluster.api()?).await?;
+            let report = cluster.api()?.request(&STATUS, &()).await?;
             return output.print(&report, || format_report(&report)).map(|()| ExitCode::SUCCESS);
         }
         Verb::Rotate { no_wait, cluster } => {
             let api = cluster.api()?;
-            let initial_report = parse_report(api.post(ROTATE, &json!({})).await?)?;
+            let initial_report = api.request(&ROTATE, &()).await?;
             if no_wait { initial_report } else { wait(&api, |report| report.complete).await? }
         }
         Verb::Forget { key, cluster } => {
             let api = cluster.api()?;
-            parse_report(api.post(&format!("{FORGET}{}", encode(&key)), &json!({})).await?)?;
+            api.request(&FORGET.at(&key), &()).await?;
             let is_forgotten = |report: &EncryptionStatus| {
                 report.servers.iter().all(|server| server.keys.iter().all(|id| id.to_string() != key))
             };
             wait(&api, is_forgotten).await?
         }
-        Verb::Drop { key, cluster } => {
-            parse_report(cluster.api()?.post(&format!("{DROP}{}", encode(&key)), &json!({})).await?)?
-        }
+        Verb::Drop { key, cluster } => cluster.api()?.request(&DROP.at(key), &()).await?,
     };
     print_text(&format_report(&report))?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn parse_report(report: skiff_json::Value) -> anyhow::Result<EncryptionStatus> {
-    skiff_json::from_value(report).context("cannot parse the response; the server may run another version")
-}
-
-async fn fetch_report(api: &Api) -> anyhow::Result<EncryptionStatus> {
-    parse_report(api.get(PATH).await?)
 }
 
 /// Polls until `is_done` returns true, printing the pending servers when they change.
 async fn wait(api: &Api, is_done: impl Fn(&EncryptionStatus) -> bool) -> anyhow::Result<EncryptionStatus> {
     let mut printed = String::new();
     loop {
-        let report = fetch_report(api).await?;
+        let report = api.request(&STATUS, &()).await?;
         if is_done(&report) {
             return Ok(report);
         }

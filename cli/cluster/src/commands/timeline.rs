@@ -4,13 +4,12 @@ use anyhow::bail;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error, Status};
 use skiff_console::print::JsonArgs;
 use skiff_console::table::{Column, Table};
 use skiff_console::units::precise_duration;
-use skiff_json::Value;
-use skiff_operations::connection::{ClusterArgs, encode};
-use skiff_timeline::{Incident, IncidentType, Outcome, PATH, Phase, Rates, Report, Step};
+use skiff_operations::connection::ClusterArgs;
+use skiff_routes::timeline::{Filter, Incident, IncidentType, Outcome, Phase, REPORT, Rates, Report, Step};
 use skiff_types::plural::count;
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -43,10 +42,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let namespace = options.cluster.namespace.as_deref();
     let report = match fetch(&api, namespace.unwrap_or_default()).await {
-        Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace).await,
+        Err(Error::Forbidden(_)) if namespace.is_none() => fetch(&api, &api.namespace).await,
         other => other,
     };
-    let Report { now_ms, mut incidents, .. } = skiff_json::from_value(report?)?;
+    let Report { now_ms, mut incidents, .. } = report?;
 
     let since_ms = options.since.and_then(|since| now_ms.checked_sub_unsigned(since.as_millis() as u64));
     incidents.retain_mut(|incident| {
@@ -65,19 +64,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn has_code(error: &anyhow::Error, code: u16) -> bool {
-    error.downcast_ref::<ApiError>().is_some_and(|error| error.code == code)
-}
-
 /// Requests the [`Report`] of a namespace, or of all if it is empty.
-async fn fetch(api: &Api, namespace: &str) -> anyhow::Result<Value> {
-    api.get(&format!("{PATH}?namespace={}", encode(namespace))).await.map_err(|mut error| {
-        if let Some(error) = error.downcast_mut::<ApiError>().filter(|error| error.code == 404) {
-            let message = "this server records no timeline; upgrade it with `skiff upgrade`";
-            error.status = skiff_json::json!({"reason": "NotFound", "message": message});
+async fn fetch(api: &Api, namespace: &str) -> Result<Report, Error> {
+    match api.request(&REPORT, &Filter { namespace: namespace.into(), ..Filter::default() }).await {
+        Err(Error::NotFound(status)) => {
+            let message = "this server records no timeline; upgrade it with `skiff upgrade`".into();
+            Err(Error::NotFound(Status { reason: Some("NotFound".into()), message, has_message: true, ..status }))
         }
-        error
-    })
+        report => report,
+    }
 }
 
 /// Whether a kind as a user typed it means `kind`.
@@ -120,6 +115,7 @@ fn title(incident: &Incident) -> String {
         IncidentType::Failover => format!("Failover of {object}"),
         IncidentType::Rollout => format!("Rollout of {object}"),
         IncidentType::Leader => format!("Leader change to {object}"),
+        IncidentType::Unknown => format!("Incident of {object}"),
     }
 }
 
@@ -143,6 +139,7 @@ fn result(incident: &Incident) -> String {
             format!("failed, and replaced after {}", elapsed(ms))
         }
         (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", elapsed(ms)),
+        (_, Some((Outcome::Unknown, ms))) => format!("ended after {}", elapsed(ms)),
         (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", elapsed(ms)),
     };
 
@@ -189,6 +186,7 @@ fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
         Step::Readiness => "Readiness",
         Step::Endpoint => "Endpoint added",
         Step::Restoration => "Endpoint restored",
+        Step::Unknown => "Unknown step",
     };
 
     let [from, to, longest] =

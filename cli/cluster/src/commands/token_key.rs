@@ -1,20 +1,20 @@
 //! `skiff token-key`: rotation of the key that signs service account tokens.
 
-use anyhow::{anyhow, ensure};
-use skiff_client::Api;
+use anyhow::{Context as _, ensure};
+use skiff_client::kinds::{ResourceExt as _, Secret};
+use skiff_client::{Api, ResultExt as _, Selector};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::print::print_text;
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
-use skiff_operations::errors::is_missing;
 use skiff_operations::polling::Poller;
-use skiff_server::token_keys::{KeyStatus, PATH};
-use skiff_types::meta;
+use skiff_routes::Route;
+use skiff_routes::token_keys::{KeyStatus, RETIRE, ROTATE, STATUS};
 use std::process::ExitCode;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const TOKEN_SECRETS: &str = "/api/v1/secrets?fieldSelector=type%3Dkubernetes.io%2Fservice-account-token";
+const TOKEN_SECRETS: &str = "type=kubernetes.io/service-account-token";
 
 /// Manage the key that signs service account tokens
 #[derive(clap::Args, Debug)]
@@ -56,22 +56,22 @@ struct StepArgs {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let status = match options.verb {
         Verb::Status { output, cluster } => {
-            let status = request(&cluster.api()?, "GET", "").await?;
+            let status = request(&cluster.api()?, &STATUS).await?;
             if output.is_some() {
                 print_text(&format!("{:#}\n", json!(status)))?;
                 return Ok(ExitCode::SUCCESS);
             }
             status
         }
-        Verb::Rotate(step) => perform(&step.cluster.api()?, "/rotate", step.timeout).await?,
+        Verb::Rotate(step) => perform(&step.cluster.api()?, &ROTATE, step.timeout).await?,
         Verb::Retire { confirm, step } => {
             let api = step.cluster.api()?;
-            let status = request(&api, "GET", "").await?;
+            let status = request(&api, &STATUS).await?;
             if !status.previous.is_empty() && status.is_settled() {
                 print_text(&consequences(&api, &status).await?)?;
                 confirm.ask()?;
             }
-            perform(&api, &format!("/retire/{}", status.signing), step.timeout).await?
+            perform(&api, &RETIRE.at(status.signing), step.timeout).await?
         }
     };
 
@@ -79,15 +79,16 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn request(api: &Api, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
-    let response = api.call(method, &format!("{PATH}{step}"), "", bytes::Bytes::new()).await;
-    let too_old = || anyhow!("the server at {} is too old to rotate this key; upgrade all servers first", api.host());
-    Ok(skiff_json::from_value(response.map_err(|error| if is_missing(&error) { too_old() } else { error })?)?)
+async fn request(api: &Api, route: &Route<(), KeyStatus>) -> anyhow::Result<KeyStatus> {
+    let status = api.request(route, &()).await.if_found()?;
+    status.with_context(|| {
+        format!("the server at {} is too old to rotate this key; upgrade all servers first", api.host())
+    })
 }
 
 /// Starts a step and waits until every server has applied it.
-async fn perform(api: &Api, step: &str, timeout_seconds: u64) -> anyhow::Result<KeyStatus> {
-    let mut status = request(api, "POST", step).await?;
+async fn perform(api: &Api, step: &Route<(), KeyStatus>, timeout_seconds: u64) -> anyhow::Result<KeyStatus> {
+    let mut status = request(api, step).await?;
 
     let poller = Poller::new(POLL_INTERVAL, Duration::from_secs(timeout_seconds));
     while !status.is_settled() {
@@ -98,7 +99,7 @@ async fn perform(api: &Api, step: &str, timeout_seconds: u64) -> anyhow::Result<
             status.waiting.join(", ")
         );
         poller.pause().await;
-        status = request(api, "GET", "").await?;
+        status = request(api, &STATUS).await?;
     }
     Ok(status)
 }
@@ -110,21 +111,26 @@ async fn consequences(api: &Api, status: &KeyStatus) -> anyhow::Result<String> {
          expirationSeconds; tokens from `kubectl create token` and in Secrets are never replaced.\n",
         status.since.as_deref().unwrap_or("the last rotation")
     );
-    for secret in meta::list_at(&api.get(TOKEN_SECRETS).await?, &["items"]) {
-        let key_id = key_id_of(meta::str_at(secret, &["data", "token"]));
+    for secret in api.all::<Secret>().list(&Selector::fields(TOKEN_SECRETS)).await? {
+        let key_id = key_id_of(&secret);
         if key_id.is_some_and(|key| status.previous.contains(&key)) {
-            text += &format!("  the Secret {}/{} holds such a token\n", meta::namespace(secret), meta::name(secret));
+            text += &format!("  the Secret {}/{} holds such a token\n", secret.namespace(), secret.name());
         }
     }
     Ok(text)
 }
 
 /// The `kid` of a token in a Secret.
-fn key_id_of(data: &str) -> Option<String> {
-    let token = String::from_utf8(skiff_types::base64::decode(data)?).ok()?;
+fn key_id_of(secret: &Secret) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Header {
+        kid: String,
+    }
+
+    let token = str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?;
     let header = token.split('.').next()?.replace('-', "+").replace('_', "/");
     let header = skiff_types::base64::decode(&format!("{header:=<0$}", header.len().next_multiple_of(4)))?;
-    Some(skiff_json::from_slice::<skiff_json::Value>(&header).ok()?["kid"].as_str()?.to_owned())
+    Some(skiff_json::from_slice::<Header>(&header).ok()?.kid)
 }
 
 fn describe(status: &KeyStatus) -> String {

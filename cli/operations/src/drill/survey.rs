@@ -2,14 +2,13 @@
 
 use super::predict::{DownReason, POLICY_RESOURCES, PodOutcome, plan};
 use crate::health::{self, Part};
-use crate::objects::items;
 use crate::relays::{ADD_RELAY, dependent_pair};
 use crate::storage;
 use crate::whatif::WhatIf;
-use skiff_client::Api;
-use skiff_client::addresses::VirtualIpStatus;
+use skiff_client::{Api, ResultExt as _, Selector};
 use skiff_health::{Problem, SubjectKind};
-use skiff_proto::fleet::Member;
+use skiff_routes::addresses::VirtualIpStatus;
+use skiff_routes::members::{Liveness, Member, Role};
 use skiff_storage::status::{MachineState, Status};
 use skiff_types::fencing::only_node;
 use skiff_types::local_volumes::LocalVolume;
@@ -25,11 +24,11 @@ const TWO_MACHINES: &str = "\nWith two machines, the loss of a server stops the 
     \"Two machines\" in docs/tasks/high-availability.md.\n";
 const FIND_ANOTHER_NODE: &str = "let another node run it: check its selectors, requests and quota, or add a node";
 
-/// The objects that publish addresses: their kind, their list, and where the first address is.
-const PUBLISHERS: [(&str, &str, &str); 3] = [
-    ("service", "/api/v1/services", "/status/loadBalancer/ingress/0/ip"),
-    ("ingress", "/apis/networking.k8s.io/v1/ingresses", "/status/loadBalancer/ingress/0/ip"),
-    ("gateway", "/apis/gateway.networking.k8s.io/v1/gateways", "/status/addresses/0/value"),
+/// The objects that publish addresses: their kind, version and resource, and where the first address is.
+const PUBLISHERS: [(&str, &str, &str, &str); 3] = [
+    ("service", "v1", "services", "/status/loadBalancer/ingress/0/ip"),
+    ("ingress", "networking.k8s.io/v1", "ingresses", "/status/loadBalancer/ingress/0/ip"),
+    ("gateway", "gateway.networking.k8s.io/v1", "gateways", "/status/addresses/0/value"),
 ];
 
 struct Risk {
@@ -101,12 +100,9 @@ async fn current_problems(api: &Api) -> String {
 impl Facts {
     async fn load(api: &Api) -> anyhow::Result<Facts> {
         let mut published = Vec::new();
-        for (kind, path, pointer) in PUBLISHERS {
-            let list = match api.get(path).await {
-                Err(error) if crate::errors::is_missing(&error) => continue,
-                list => list?,
-            };
-            published.extend(items(&list).filter_map(|object| {
+        for (kind, version, plural, pointer) in PUBLISHERS {
+            let objects = api.dynamic(version, plural, "").list(&Selector::ALL).await.if_found()?;
+            published.extend(objects.iter().flatten().filter_map(|object| {
                 let address = object.pointer(pointer)?.as_str()?.parse().ok()?;
                 Some((format!("{kind} {}/{}", meta::namespace(object), meta::name(object)), address))
             }));
@@ -140,10 +136,11 @@ impl Facts {
     }
 
     fn quorum_risk(&self, machine: &str) -> Option<Risk> {
-        let voters: Vec<_> = self.members.iter().filter(|member| member.role != "learner").collect();
-        let remaining = voters.iter().filter(|member| member.status != "down" && member.name != machine).count();
+        let voters: Vec<_> = self.members.iter().filter(|member| member.role != Role::Learner).collect();
+        let remaining =
+            voters.iter().filter(|member| member.status != Liveness::Down && member.name != machine).count();
 
-        let fix = match voters.iter().find(|member| member.status == "down") {
+        let fix = match voters.iter().find(|member| member.status == Liveness::Down) {
             Some(down) => format!("start or replace the server {}", down.name),
             None => "run three servers; `skiff token create --server` prints the command to join one".into(),
         };

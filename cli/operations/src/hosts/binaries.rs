@@ -2,12 +2,11 @@
 
 use super::host::{Facts, Host};
 use super::ssh::quote;
-use crate::binary::{self, Binary};
+use crate::binary::{self, Binary, RELEASE_FILES};
 use anyhow::{Context as _, ensure};
+use std::env::consts::ARCH;
 use std::path::PathBuf;
 
-/// The names of a release's files, by `uname -m`.
-const RELEASE_FILES: [(&str, &str); 2] = [("x86_64", "skiff-linux-amd64"), ("aarch64", "skiff-linux-arm64")];
 const COPY: &str = "\"$dir/skiff\"";
 
 #[derive(clap::Args, Debug)]
@@ -28,13 +27,14 @@ impl BinaryArgs {
             return binary::read_all(&self.binary, &self.sha256);
         }
 
-        let own = skiff_daemon::process::binary().context("finding this binary")?;
+        let own = skiff_base::process::binary().context("finding this binary")?;
         let is_needed =
             |architecture: &str| hosts.iter().any(|host| host.architecture == architecture && needs_copy(host));
-        let others = RELEASE_FILES.iter().filter(|(other, _)| *other != std::env::consts::ARCH && is_needed(other));
+        let installs_itself = is_needed(ARCH) && binary::is_server_binary(&own).context("reading this binary")?;
+        let others = RELEASE_FILES.iter().filter(|(other, _)| is_needed(other) && !(installs_itself && *other == ARCH));
 
         let mut paths: Vec<_> = others.map(|(_, name)| own.with_file_name(name)).filter(|path| path.exists()).collect();
-        paths.extend(is_needed(std::env::consts::ARCH).then_some(own));
+        paths.extend(installs_itself.then_some(own));
         binary::read_all(&paths, &self.sha256)
     }
 }
@@ -56,8 +56,8 @@ pub fn select<'a>(facts: &Facts, binaries: &'a [Binary]) -> anyhow::Result<Optio
     let architecture = &facts.architecture;
     let binary = binaries.iter().find(|binary| binary.architecture == architecture);
 
-    let file = RELEASE_FILES.iter().find(|(known, _)| known == architecture);
-    let advice = file.map_or("Skiff runs on x86_64 and aarch64".into(), |(_, name)| format!("pass --binary {name}"));
+    let file = binary::release_file(architecture);
+    let advice = file.map_or("Skiff runs on x86_64 and aarch64".into(), |name| format!("pass --binary {name}"));
     ensure!(binary.is_some() || !needs_copy(facts), "there is no binary for its architecture {architecture}; {advice}");
     Ok(binary.filter(|_| needs_copy(facts)))
 }

@@ -6,13 +6,14 @@ use super::host::{Facts, Host, collect, on_each};
 use super::layout::{self, Place};
 use super::ssh::quote;
 use super::targets::{EXTERNAL_IP, InstallFlags, Target, first, key_name};
-use crate::objects::is_ready;
 use crate::polling::Poller;
 use crate::service::config_edit::merge;
 use crate::service::config_file::{Keys, texts};
 use crate::service::flags::ServiceFlags;
 use crate::service::layout::Role;
+use crate::service::overlay::Overlay;
 use anyhow::{Context as _, anyhow, bail, ensure};
+use skiff_client::kinds::{Node, NodeExt as _};
 use skiff_console::progress::ProgressArgs;
 use skiff_console::units::coarse_duration;
 use skiff_identity::Token;
@@ -177,6 +178,10 @@ impl Machine<'_> {
         self.facts.setting(&self.keys, key)
     }
 
+    pub fn uses_wireguard(&self) -> bool {
+        self.setting("overlay").and_then(Overlay::parse) == Some(Overlay::Wireguard)
+    }
+
     /// The name or address with which the workstation reached the host, if a certificate can have it.
     pub fn outside_name(&self) -> Option<String> {
         let name = &self.host.route.hostname;
@@ -202,7 +207,7 @@ impl Machine<'_> {
     pub fn default_to_wireguard(&mut self) -> bool {
         let is_unset = self.setting("overlay").is_none();
         if is_unset {
-            self.keys.insert("overlay".into(), "wireguard".into());
+            self.keys.insert("overlay".into(), Overlay::Wireguard.as_str().into());
         }
         is_unset
     }
@@ -291,9 +296,9 @@ impl Machine<'_> {
         let is_voting = state.server(name).is_some_and(|server| server.is_voter() && server.is_up());
         ensure!(self.role == Role::Agent || is_voting, "the server {name} does not vote");
 
-        let is_own = |node: &Value| node["status"]["nodeInfo"]["bootID"] == self.facts.boot_id;
+        let is_own = |node: &Node| node.info().is_some_and(|info| info.boot_id == self.facts.boot_id);
         let has_no_node = self.setting("no-agent").is_some_and(|value| value == "true");
-        let is_node_ready = state.node(name).is_some_and(|node| is_ready(node) && is_own(node));
+        let is_node_ready = state.node(name).is_some_and(|node| node.is_ready() && is_own(node));
         ensure!(has_no_node || is_node_ready, "the node {name} is not Ready");
         Ok(())
     }

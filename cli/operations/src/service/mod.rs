@@ -5,3 +5,4 @@ pub mod config_file;
 pub mod flags;
 pub mod layout;
 pub mod outline;
+pub mod overlay;

@@ -3,7 +3,7 @@
 mod definitions;
 
 use anyhow::Context as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::{Collection, Error, Selector};
 use skiff_console::print::print_text;
 use skiff_json::{Value, json};
 use skiff_operations::connection::ClusterArgs;
@@ -15,7 +15,6 @@ use skiff_types::meta;
 use std::process::ExitCode;
 use std::time::Duration;
 
-const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The ValidatingAdmissionPolicy in upstream's bundle. It rejects other CRDs of the group.
 const UPSTREAM_POLICY: &str = "safe-upgrades.gateway.networking.k8s.io";
 /// Nothing can be served without these.
@@ -41,45 +40,57 @@ enum Verb {
 
 pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow::Result<ExitCode> {
     let api = cluster.api()?;
-    let mut paths = vec![format!("/apis/{GROUP}/v1/gatewayclasses")];
+    let crds = api.dynamic("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
+    let version = format!("{GROUP}/v1");
+
+    let mut awaited = vec!["gatewayclasses".to_owned()];
     for definition in definitions::all() {
         let name = meta::name(&definition);
-        let plural = meta::str_at(&definition, &["spec", "names", "plural"]);
-        match create(&api, CRDS, &definition).await {
-            Ok(is_new) => paths.extend(is_new.then(|| format!("/apis/{GROUP}/v1/{plural}"))),
+        let plural = name.split('.').next().unwrap_or_default();
+        match create(&crds, &definition).await {
             Err(error) if rejecting_policy(&error) == Some(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => {
                 eprintln!(
                     "warning: {name} is not installed, because the policy {UPSTREAM_POLICY} admits only upstream's CRDs; to use this kind, install its CRD from upstream"
                 )
             }
-            Err(error) => return Err(error),
+            created => awaited.extend(report(&definition, created)?.then(|| plural.to_owned())),
         }
     }
 
     let poller = Poller::new(Duration::from_millis(50), SERVED_TIMEOUT);
-    for path in &paths {
-        let listed = poller.retry(|| api.get(path), is_missing).await;
+    let all = Selector::ALL;
+    for plural in &awaited {
+        let collection = api.dynamic(&version, plural, "");
+        let listed = poller.retry(|| collection.list(&all), is_missing).await;
         anyhow::ensure!(
             !listed.is_err_and(|error| is_missing(&error)),
-            "{path} is not served; check the status of its CRD"
+            "/apis/{version}/{plural} is not served; check the status of its CRD"
         );
     }
-    let class = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass", "metadata": {"name": "skiff"},
+
+    let class = json!({"apiVersion": version, "kind": "GatewayClass", "metadata": {"name": "skiff"},
         "spec": {"controllerName": CONTROLLER, "description": "Served by every node on its own addresses."}});
-    create(&api, &paths[0], &class).await?;
+    report(&class, create(&api.dynamic(&version, "gatewayclasses", ""), &class).await)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Creates an object. Returns false if it already existed.
-async fn create(api: &Api, path: &str, object: &Value) -> anyhow::Result<bool> {
-    let name = format!("{}/{}", meta::kind(object).to_lowercase(), meta::name(object));
-
+async fn create(collection: &Collection<Value>, object: &Value) -> Result<bool, Error> {
     // Admission runs before the check for a conflict, so a policy could reject the creation of an existing object.
-    let is_new = api.get(&format!("{path}/{}", meta::name(object))).await.is_err()
-        && match api.post(path, object).await {
-            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api_error| api_error.code == 409) => false,
-            other => other.map(|_| true).with_context(|| format!("creating {name}"))?,
-        };
+    if collection.get(meta::name(object)).await.is_ok() {
+        return Ok(false);
+    }
+
+    match collection.create(object).await {
+        Err(Error::AlreadyExists(_)) => Ok(false),
+        created => created.map(|_| true),
+    }
+}
+
+/// Prints the result of [`create`].
+fn report(object: &Value, created: Result<bool, Error>) -> anyhow::Result<bool> {
+    let name = format!("{}/{}", meta::kind(object).to_lowercase(), meta::name(object));
+    let is_new = created.with_context(|| format!("creating {name}"))?;
 
     print_text(&format!("{name} {}\n", if is_new { "created" } else { "already exists, unchanged" }))?;
     Ok(is_new)

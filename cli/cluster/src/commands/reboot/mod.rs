@@ -3,19 +3,19 @@
 mod report;
 
 use anyhow::{Context as _, anyhow, ensure};
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error};
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
-use skiff_json::json;
+use skiff_operations::admin;
 use skiff_operations::connection::KubeconfigArgs;
-use skiff_operations::debug;
 use skiff_operations::polling::Poller;
-use skiff_server::reboots::{Overview, PATH, Request, Run, Selection, Step};
+use skiff_operations::reboot::{READ_TIMEOUT, read};
+use skiff_operations::timeout::within;
+use skiff_routes::reboot::{CHANGE, Overview, Request, Run, Selection, Step};
 use std::process::ExitCode;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The leader queries every selected node first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -75,8 +75,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     // A request is never repeated, because the first one's run may be over by then.
-    let response = debug::within(REQUEST_TIMEOUT, api.post(PATH, &json!(options.request()))).await;
-    let Overview { run, plan, .. } = skiff_json::from_value(response.map_err(explain)?)?;
+    let response = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request())).await;
+    let Overview { run, plan, .. } = response.map_err(explain)?;
     if let Some(plan) = &plan {
         print_text(&report::plan(plan))?;
     }
@@ -87,32 +87,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn explain(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref() {
-        Some(ApiError { code: 403, .. }) => anyhow!("this needs the role cluster-admin"),
-        Some(ApiError { code: 404, .. }) => anyhow!("a server runs an older release; run `skiff upgrade`"),
-        Some(ApiError { code: 409, status }) => anyhow!("{}", status["message"].as_str().unwrap_or_default()),
-        _ => error,
+fn explain(error: Error) -> anyhow::Error {
+    match error {
+        Error::NotFound(_) => anyhow!("a server runs an older release; run `skiff upgrade`"),
+        error => admin::explain(error),
     }
-}
-
-async fn read(api: &Api) -> anyhow::Result<Overview> {
-    Ok(skiff_json::from_value(debug::within(READ_TIMEOUT, api.get(PATH)).await?)?)
-}
-
-/// Fails while machines are being rebooted. An older server has no such runs.
-pub(super) async fn ensure_none(api: &Api) -> anyhow::Result<()> {
-    let run = match read(api).await {
-        Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 404, .. })) => None,
-        overview => overview.context("checking for a reboot in progress")?.run,
-    };
-
-    let is_running = run.is_some_and(|run| !run.is_over && run.stop.is_none());
-    ensure!(
-        !is_running,
-        "machines are being rebooted; wait with `skiff reboot --resume`, or run `skiff reboot --cancel`"
-    );
-    Ok(())
 }
 
 /// Returns the run once it is over or has stopped. The API may be down for as long as a machine is.
@@ -124,9 +103,9 @@ async fn follow(api: &Api, mut run: Run, progress: ProgressArgs) -> anyhow::Resu
         let poller = Poller::new(POLL_INTERVAL, outage_max);
         poller.pause().await;
 
-        let is_transient = |error: &anyhow::Error| {
+        let is_transient = |error: &Error| {
             step.set_message(format!("{}; the API does not respond", report::activity(&run)));
-            !matches!(error.downcast_ref(), Some(ApiError { code: 401 | 403, .. }))
+            !matches!(error, Error::Unauthorized(_) | Error::Forbidden(_))
         };
         let overview = poller.retry(|| read(api), is_transient).await.map_err(|error| {
             let activity = report::activity(&run);

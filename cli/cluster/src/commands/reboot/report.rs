@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use skiff_base::escape::Escape as _;
 use skiff_console::units::coarse_duration;
-use skiff_server::reboots::{Machine, Overview, Plan, Run, Selection, Step, Stop};
+use skiff_routes::reboot::{Machine, Overview, Plan, Run, Selection, Step, Stop};
 use skiff_types::plural::count;
 
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
@@ -48,6 +48,7 @@ fn state(machine: &Machine) -> String {
         Step::Done => format!("{name} was rebooted"),
         Step::Skipped => format!("{name} was not rebooted"),
         Step::Abandoned => format!("{name} stays cordoned; when it is back, run `skiff uncordon {name}`"),
+        Step::Unknown => format!("{name} is at a step of a newer release"),
     }
 }
 

@@ -3,7 +3,8 @@
 //! Source of the fields: Kubernetes documentation, "Volume Snapshots".
 
 use anyhow::ensure;
-use skiff_client::{Api, ApiError};
+use skiff_client::kinds::StorageClass;
+use skiff_client::{Api, Collection, Error};
 use skiff_json::{Value, json};
 use skiff_operations::errors::is_missing;
 use skiff_operations::polling::Poller;
@@ -11,24 +12,32 @@ use skiff_types::replicated::{CLASS, DRIVER};
 use std::time::Duration;
 
 const GROUP: &str = "snapshot.storage.k8s.io";
-const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
-const SNAPSHOT_CLASSES: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotclasses";
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// How long a new CRD may take to be served.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
+fn storage_classes(api: &Api) -> Collection<Value> {
+    api.all::<StorageClass>().raw()
+}
+
+fn snapshot_classes(api: &Api) -> Collection<Value> {
+    api.dynamic(&format!("{GROUP}/v1"), "volumesnapshotclasses", "")
+}
+
 /// Whether the class in a collection has Skiff's driver. `None` if it does not exist.
-async fn is_ours(api: &Api, collection: &str) -> anyhow::Result<Option<bool>> {
-    match api.get(&format!("{collection}/{CLASS}")).await {
-        Ok(class) => Ok(Some(class["provisioner"] == DRIVER || class["driver"] == DRIVER)),
-        Err(error) if is_missing(&error) => Ok(None),
-        Err(error) => Err(error),
+async fn is_ours(collection: &Collection<Value>) -> anyhow::Result<Option<bool>> {
+    #[derive(serde::Deserialize)]
+    struct Class {
+        #[serde(alias = "provisioner")]
+        driver: String,
     }
+
+    let Some(class) = collection.get_opt(CLASS).await? else { return Ok(None) };
+    Ok(Some(skiff_json::from_value::<Class>(class)?.driver == DRIVER))
 }
 
 pub async fn check(api: &Api) -> anyhow::Result<()> {
-    for (kind, collection) in [("StorageClass", STORAGE_CLASSES), ("VolumeSnapshotClass", SNAPSHOT_CLASSES)] {
-        let is_free = is_ours(api, collection).await? != Some(false);
+    for (kind, collection) in [("StorageClass", storage_classes(api)), ("VolumeSnapshotClass", snapshot_classes(api))] {
+        let is_free = is_ours(&collection).await? != Some(false);
         ensure!(is_free, "the {kind} {CLASS} belongs to another driver; recreate it under another name first");
     }
     Ok(())
@@ -41,10 +50,10 @@ pub async fn create(api: &Api) -> anyhow::Result<()> {
         "metadata": {"name": CLASS, "annotations": {"kubernetes.io/description": description}},
         "provisioner": DRIVER, "reclaimPolicy": "Delete", "volumeBindingMode": "Immediate", "allowVolumeExpansion": true,
     });
-    create_if_absent(api, STORAGE_CLASSES, &class).await?;
+    create_if_absent(&storage_classes(api), &class).await?;
 
     for definition in definitions() {
-        create_if_absent(api, DEFINITIONS, &definition).await?;
+        create_if_absent(&api.dynamic("apiextensions.k8s.io/v1", "customresourcedefinitions", ""), &definition).await?;
     }
 
     let class = json!({
@@ -52,24 +61,24 @@ pub async fn create(api: &Api) -> anyhow::Result<()> {
         "metadata": {"name": CLASS, "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}},
         "driver": DRIVER, "deletionPolicy": "Delete",
     });
-    create_if_absent(api, SNAPSHOT_CLASSES, &class).await
+    create_if_absent(&snapshot_classes(api), &class).await
 }
 
 /// The CRDs stay, because other drivers may use them.
 pub async fn delete(api: &Api) -> anyhow::Result<()> {
-    for collection in [STORAGE_CLASSES, SNAPSHOT_CLASSES] {
-        if is_ours(api, collection).await? == Some(true) {
-            api.call("DELETE", &format!("{collection}/{CLASS}"), "", Default::default()).await?;
+    for collection in [storage_classes(api), snapshot_classes(api)] {
+        if is_ours(&collection).await? == Some(true) {
+            collection.delete(CLASS).await?;
         }
     }
     Ok(())
 }
 
-async fn create_if_absent(api: &Api, collection: &str, object: &Value) -> anyhow::Result<()> {
+async fn create_if_absent(collection: &Collection<Value>, object: &Value) -> anyhow::Result<()> {
     let poller = Poller::new(Duration::from_millis(100), SERVE_TIMEOUT);
-    match poller.retry(|| api.post(collection, object), is_missing).await {
-        Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 409, .. })) => Ok(()),
-        result => result.map(drop),
+    match poller.retry(|| collection.create(object), is_missing).await {
+        Ok(_) | Err(Error::AlreadyExists(_)) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -2,14 +2,13 @@
 
 use anyhow::ensure;
 use skiff_base::escape::Escape as _;
-use skiff_client::Api;
+use skiff_client::kinds::{ContainerStatusExt as _, Pod, PodExt as _, ResourceExt as _};
+use skiff_client::{Api, Selector};
 use skiff_console::progress::ProgressArgs;
-use skiff_json::Value;
-use skiff_operations::connection::{KubeconfigArgs, encode};
+use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::polling::Poller;
 use skiff_operations::storage;
 use skiff_storage::status::{Health, Status};
-use skiff_types::meta;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,18 +76,18 @@ async fn poll(api: &Api) -> anyhow::Result<Status> {
     let mut status = storage::status(api).await?;
 
     if !is_settled(&status) {
-        let selector = encode("app in (ceph-mon,ceph-mgr,ceph-osd,ceph-client,ceph-image-check)");
-        let pods = api.get(&format!("/api/v1/namespaces/kube-system/pods?labelSelector={selector}")).await?;
-        status.problems.extend(meta::list_at(&pods, &["items"]).iter().filter_map(pod_problem));
+        let selector = Selector::labels("app in (ceph-mon,ceph-mgr,ceph-osd,ceph-client,ceph-image-check)");
+        let pods = api.namespaced::<Pod>("kube-system").list(&selector).await?;
+        status.problems.extend(pods.iter().filter_map(pod_problem));
     }
     Ok(status)
 }
 
-fn pod_problem(pod: &Value) -> Option<String> {
-    let container = meta::list_at(pod, &["status", "containerStatuses"]).first()?;
-    let exited = [&container["state"], &container["lastState"]].map(|state| state["terminated"]["message"].as_str());
-    let cause = exited.into_iter().flatten().next().or(container["state"]["waiting"]["message"].as_str())?;
+fn pod_problem(pod: &Pod) -> Option<String> {
+    let container = pod.container_statuses().first().filter(|container| !container.ready)?;
+    let mut exits = [container.terminated(), container.last_terminated()].into_iter().flatten();
+    let cause = exits.find_map(|exit| exit.message.as_ref()).or_else(|| container.waiting()?.message.as_ref())?;
 
-    let line = cause.trim_end().lines().last().filter(|_| container["ready"] != true)?;
-    Some(format!("pod kube-system/{}: {}", meta::name(pod), line.one_line()))
+    let line = cause.trim_end().lines().last()?;
+    Some(format!("pod kube-system/{}: {}", pod.name(), line.one_line()))
 }

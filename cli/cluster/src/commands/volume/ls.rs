@@ -2,20 +2,20 @@
 
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use skiff_backup::ClusterStatus;
 use skiff_client::Api;
 use skiff_console::print::JsonArgs;
 use skiff_console::table::{Column, Table};
 use skiff_console::units::binary_bytes;
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
+use skiff_operations::timeout::within;
+use skiff_operations::volume_moves::follow::describe;
 use skiff_operations::volumes::{self, Trashed};
 use skiff_operations::whatif::WhatIf;
+use skiff_routes::{backup, node};
 use skiff_types::local_volumes::LocalVolume;
-use skiff_types::meta;
 use skiff_types::replicated::image_of;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Move, Phase, Survey, TrashEntry, is_restoring};
+use skiff_types::volume_moves::{Move, Survey, TrashEntry, is_restoring};
 use skiff_view::claims::volume_name;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return options.output.print(&Vec::from_iter(entries.iter().map(as_json)), || trash_table(&entries));
     }
 
-    let backups: ClusterStatus = skiff_json::from_value(api.get(skiff_server::backup::STATUS).await?)?;
+    let backups = api.request(&backup::STATUS, &()).await?;
     let (surveys, mounted) = tokio::join!(survey_nodes(&api, &view), measure_replicated(&api, &view));
     let moves: Vec<_> = view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).collect();
 
@@ -146,34 +146,17 @@ async fn measure_replicated(api: &Api, view: &View) -> BTreeMap<Key, u64> {
     let pods = view.pods.values().filter(|pod| !pod.is_finished() && view.uses_replicated(pod));
     let nodes: BTreeSet<_> = pods.filter_map(|pod| pod.node.as_deref()).collect();
     let summaries = nodes.into_iter().map(async |node| {
-        let path = format!("/api/v1/nodes/{node}/proxy/stats/summary");
-        let summary = tokio::time::timeout(STATS_TIMEOUT, api.get(&path)).await.unwrap_or_else(|late| Err(late.into()));
+        let summary = within(STATS_TIMEOUT, api.request(&node::STATS.at(node), &())).await;
         summary.inspect_err(|error| eprintln!("warning: cannot measure volumes on node {node}: {error:#}")).ok()
     });
 
     let summaries = join_all(summaries).await;
-    let pods = summaries.iter().flatten().flat_map(|summary| meta::list_at(summary, &["pods"]));
-    let used = pods.flat_map(|pod| meta::list_at(pod, &["volume"])).filter_map(|volume| {
-        let claim = &volume["pvcRef"];
-        Some((Key::new(claim["namespace"].as_str()?, claim["name"].as_str()?), volume["usedBytes"].as_u64()?))
+    let pods = summaries.into_iter().flatten().filter_map(|summary| summary.pods).flatten();
+    let used = pods.filter_map(|pod| pod.volume).flatten().filter_map(|volume| {
+        let claim = volume.pvc_ref?;
+        Some((Key::new(claim.namespace, claim.name), volume.used_bytes?))
     });
     used.collect()
-}
-
-/// The state of a move that has work left.
-pub fn describe(moving: &Move) -> Option<String> {
-    let Move { class, phase, error, .. } = moving;
-    let from = if *class == Some(Class::LocalPath) { moving.origin() } else { moving.from.clone() };
-    let to = if *class == Some(Class::Replicated) { moving.destination() } else { moving.to.clone() };
-
-    match phase {
-        Phase::Copying => Some(format!("copying to {to}")),
-        Phase::Stopping => Some(format!("stopping its pods, and copying the last changes to {to}")),
-        Phase::Switched => Some(format!("moved to {to}; removing the old copy from {from}")),
-        Phase::RollingBack => Some(format!("rolling back on {from}: {error}")),
-        Phase::RolledBack => Some(format!("not moved; removing the unused copy from {to}")),
-        Phase::Failed => None,
-    }
 }
 
 fn cells(row: &Row<'_>) -> [String; 6] {

@@ -1,9 +1,7 @@
 //! `skiff volume`: lists, moves and undeletes volumes.
 
-mod class;
 mod ls;
-pub(super) mod moving;
-pub(super) mod plan;
+mod moving;
 mod undelete;
 
 use std::process::ExitCode;

@@ -1,32 +1,20 @@
 //! `skiff volume move`: stores a move and follows it. The leader carries it out, also if this command exits.
 
-use super::plan::{Group, Planner, names, pods_of};
-use super::{class, ls};
 use anyhow::{Context as _, bail, ensure};
-use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_client::Api;
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
-use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
-use skiff_operations::errors::is_missing;
-use skiff_operations::polling::Poller;
-use skiff_operations::volumes;
-use skiff_operations::whatif::WhatIf;
+use skiff_operations::volume_moves::class;
+use skiff_operations::volume_moves::follow::{active_moves, follow, wait_for_end};
+use skiff_operations::volume_moves::plan::{Group, Planner};
+use skiff_operations::{admin, volumes};
+use skiff_routes::volumes::CANCEL;
 use skiff_types::local_volumes::LocalVolume;
-use skiff_types::replicated::{self, image_of};
+use skiff_types::replicated;
 use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Move, MovedVolume, Phase};
+use skiff_types::volume_moves::MovedVolume;
+use skiff_view::Key;
 use skiff_view::claims::volume_name;
-use skiff_view::{Key, View};
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the command waits for the API to return, or for a node that the end of the move needs.
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
-const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Move a volume to another node or class; its pods restart once
 #[derive(clap::Args, Debug)]
@@ -71,7 +59,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     if options.cancel {
         ensure!(node.is_some() || earlier.is_some(), "{key} is on replicated storage, and is not moving");
-        let cancelled = volumes::call(&api, "cancel", json!(volume)).await?;
+        let cancelled = admin::request(&api, &CANCEL, &volume.to_owned()).await?;
         wait_for_end(&api, &cancelled, None, options.progress).await?;
         return print_text(&format!("{key} stays on {}\n", cancelled.origin()));
     }
@@ -111,94 +99,4 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return Ok(());
     }
     follow(&api, &moving, Some(plan.size.bytes).filter(|_| !wants_replicated), options.progress).await
-}
-
-pub fn active_moves(view: &View) -> impl Iterator<Item = Move> {
-    view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).filter(|moving| moving.phase.is_active())
-}
-
-/// Waits until the volumes have moved and their pods are ready.
-pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: ProgressArgs) -> anyhow::Result<()> {
-    let claims = names(&moving.volumes);
-    let volume = wait_for_end(api, moving, bytes, progress).await?;
-    let has_arrived = match moving.class {
-        Some(Class::Replicated) => image_of(&volume).is_some(),
-        _ => LocalVolume::of(&volume).is_some_and(|local| local.node == moving.to),
-    };
-    if !has_arrived {
-        let reason = Move::of(&volume).map_or("the move was removed".into(), |stored| stored.error);
-        bail!("{claims} stays on {}, with all its data: {reason}", moving.origin());
-    }
-
-    print_text(&format!("moved {claims} to {}\n", moving.destination()))?;
-    if let Some(class) = moving.class {
-        print_text(&format!(
-            "its manifest still applies; a claim that is created anew needs `storageClassName: {}`\n",
-            class.name()
-        ))?;
-    }
-
-    let step = progress.step("waiting for the pods");
-    let poller = Poller::new(2 * POLL_INTERVAL, READY_TIMEOUT);
-    loop {
-        poller.pause().await;
-        let view = WhatIf::load(api).await?.view;
-        let mut pods = moving.volumes.iter().flat_map(|volume| pods_of(&view, volume));
-        let Some(pod) = pods.find(|key| view.pods.get(key).is_some_and(|pod| !pod.is_ready())) else { return Ok(()) };
-
-        step.set_message(format!("waiting for the pod {pod}"));
-        let Key { namespace, name } = &pod;
-        ensure!(!poller.has_expired(), "the pod {pod} is not ready; see `skiff describe pod {name} -n {namespace}`");
-    }
-}
-
-/// Returns the move's first volume once the move is no longer active.
-async fn wait_for_end(
-    api: &Api,
-    moving: &Move,
-    bytes: Option<u64>,
-    progress: ProgressArgs,
-) -> anyhow::Result<PersistentVolume> {
-    let claims = names(&moving.volumes);
-    let message = |moving: &Move| format!("{claims}: {}", ls::describe(moving).unwrap_or_default());
-    let step = progress.step(message(moving));
-    if let Some(bytes) = bytes {
-        step.bytes().set_length(bytes);
-    }
-
-    let path = format!("/api/v1/persistentvolumes/{}", moving.volumes[0].name);
-    let mut last_working = Instant::now();
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let is_overdue = last_working.elapsed() > OUTAGE_MAX;
-        let volume = match timeout(REQUEST_TIMEOUT, api.get(&path)).await.unwrap_or_else(|late| Err(late.into())) {
-            Ok(volume) => skiff_json::from_value(volume)?,
-            Err(error) if is_missing(&error) => bail!("the volume of {claims} was deleted"),
-            Err(error) if is_overdue => return Err(error.context("the move continues; see `skiff volume ls`")),
-            Err(_) => continue,
-        };
-
-        // Another move cannot start until an unused image is deleted.
-        let deletes_image =
-            |current: &Move| current.phase == Phase::RolledBack && current.class == Some(Class::Replicated);
-        let has_work = |current: &Move| current.phase.is_active() || deletes_image(current) && !is_overdue;
-        let current = Move::of(&volume).filter(|current| current.id == moving.id && has_work(current));
-        let Some(current) = current else { return Ok(volume) };
-        step.set_message(message(&current));
-        if !matches!(current.phase, Phase::Copying | Phase::Stopping) {
-            ensure!(
-                !is_overdue,
-                "{}. That waits for a node, and continues by itself; see `skiff doctor`",
-                message(&current)
-            );
-            continue;
-        }
-
-        last_working = Instant::now();
-        if let Ok(Ok(survey)) = timeout(REQUEST_TIMEOUT, volumes::survey(api, &moving.to, &[])).await {
-            let received =
-                moving.volumes.iter().filter_map(|volume| survey.received.get(&moving.copy_of(volume).directory));
-            step.bytes().set_position(received.fold(0, |sum, bytes| bytes.saturating_add(sum)));
-        }
-    }
 }

@@ -4,12 +4,14 @@
 
 use super::ls;
 use anyhow::{Context as _, bail, ensure};
-use skiff_client::{Api, ApiError};
+use skiff_client::kinds::{PersistentVolume, PersistentVolumeClaim};
+use skiff_client::{Api, Error};
 use skiff_console::print::print_text;
 use skiff_json::{Value, json};
 use skiff_operations::connection::ClusterArgs;
-use skiff_operations::volumes;
 use skiff_operations::whatif::WhatIf;
+use skiff_operations::{admin, volumes};
+use skiff_routes::volumes::{REPLICATED_UNDELETE, UNDELETE};
 use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use skiff_view::Key;
 use skiff_view::claims::{claim_of, volume_name};
@@ -66,8 +68,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             "the claim {key} exists; choose another --name, or scale its workload to 0 and delete it first"
         ),
         None => {
-            let path = format!("/api/v1/namespaces/{}/persistentvolumeclaims", key.namespace);
-            api.post(&path, &claim(&key, entry)).await.with_context(|| format!("creating the claim {key}"))?;
+            let claims = api.namespaced::<PersistentVolumeClaim>(&key.namespace);
+            claims.create(&claim(&key, entry)).await.with_context(|| format!("creating the claim {key}"))?;
         }
     }
     if existing.is_none() {
@@ -86,27 +88,28 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
 
     let Some(node) = node else {
-        let restored = volumes::call::<()>(&api, "replicated-undelete", json!(entry.id)).await;
+        let restored = admin::request(&api, &REPLICATED_UNDELETE, &entry.id).await;
         restored.with_context(|| format!("the claim {key} waits for its data until you repeat this command"))?;
         return print_text(&format!("restored {key} in replicated storage\n"));
     };
-    volumes::call::<()>(&api, &format!("undelete/{node}"), json!(entry.id)).await?;
+    admin::request(&api, &UNDELETE.at(node), &entry.id).await?;
     print_text(&format!("restored {key} on node {node}\n"))
 }
 
 /// Of several commands that restore one copy at once, the one that creates the volume wins.
 async fn create_volume(api: &Api, object: &Value, volume: &MovedVolume) -> anyhow::Result<()> {
-    match api.post("/api/v1/persistentvolumes", object).await {
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 409) => {}
+    let volumes = api.all::<PersistentVolume>();
+    match volumes.create(object).await {
+        Err(Error::AlreadyExists(_)) => {}
         created => return created.map(drop).context("creating the volume"),
     }
 
-    let existing = skiff_json::from_value(api.get(&format!("/api/v1/persistentvolumes/{}", volume.name)).await?)?;
+    let existing = volumes.get(&volume.name).await?;
     let own = Key::new(&volume.namespace, &volume.claim);
     let Some(other) = claim_of(&existing).filter(|other| *other != own) else { return Ok(()) };
 
-    let path = format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", own.namespace, own.name);
-    api.delete(&path, &json!({})).await.with_context(|| format!("deleting the empty claim {own}"))?;
+    let claims = api.namespaced::<PersistentVolumeClaim>(&own.namespace);
+    claims.delete(&own.name).await.with_context(|| format!("deleting the empty claim {own}"))?;
     bail!("another command is restoring this copy as {other}; use that claim")
 }
 

@@ -1,61 +1,39 @@
-//! `skiff upgrade`: a rolling upgrade of all servers and nodes.
+//! A rolling upgrade of all servers and nodes.
 //!
 //! The command stores nothing. Each machine reports the checksum of the binary that it runs, so a second run continues
-//! where the first one stopped. [`skiff_daemon::upgrade`] describes how a machine protects itself from a bad binary.
+//! where the first one stopped. `skiff_daemon::upgrade` describes how a machine protects itself from a bad binary.
 
+mod in_memory;
 mod lock;
 mod machine;
 mod stored_objects;
 
+pub use machine::Trial;
+
+use crate::binary::Binary;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lock::UpgradeLock;
-use machine::{Machine, Trial};
-use skiff_client::{Api, ApiError};
-use skiff_console::print::print_text;
+use machine::Machine;
+use skiff_client::kinds::{Node, ResourceExt as _};
+use skiff_client::{Api, Error, Selector};
 use skiff_console::progress::ProgressArgs;
 use skiff_console::signals::interrupted;
-use skiff_daemon::upgrade::MachineStatus;
-use skiff_operations::binary::{self, Binary};
-use skiff_operations::connection::ClusterArgs;
-use skiff_server::upgrade::{PATH, ServerList};
-use skiff_types::meta;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use skiff_routes::upgrade::{Action, MachineStatus, SERVERS, ServerList};
+use skiff_routes::{MachineKind, backup};
 use std::time::Duration;
 
 /// How long a machine may be unhealthy before the upgrade starts, as after an interrupted one.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_REQUESTS: usize = 16;
 
-/// Upgrade all servers and nodes, one at a time, without restarting pods
-///
-/// The command verifies the binary on every machine and takes a backup before it replaces anything. If a machine does
-/// not become healthy, all machines return to their previous binary. After an interruption, run the command again.
-#[derive(clap::Args, Debug)]
-pub struct Options {
-    /// The new skiff binary; repeat it with one file per architecture
-    #[arg(long, value_name = "FILE", required = true)]
-    binary: Vec<PathBuf>,
-    /// Expected SHA-256, one per file [default: from a file SHA256SUMS beside the binary, if present]
-    #[arg(long, value_name = "HEX")]
-    sha256: Vec<String>,
-    /// Check the files, the machines and the stored objects and print the plan, without changing anything
-    #[arg(long)]
-    dry_run: bool,
-    /// Leave out a node that is not a server, such as one that is switched off; may be repeated
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    skip: Vec<String>,
-    /// Seconds after which a machine that is not healthy returns to its previous binary
-    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
-    timeout: u32,
-    /// Seconds for which a machine must stay healthy before the new binary is installed on it
-    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
-    min_ready: u32,
-    #[command(flatten)]
-    progress: ProgressArgs,
-    #[command(flatten)]
-    cluster: ClusterArgs,
+pub struct Request {
+    pub binaries: Vec<Binary>,
+    pub dry_run: bool,
+    /// Nodes to leave out.
+    pub skip: Vec<String>,
+    pub trial: Trial,
+    pub progress: ProgressArgs,
 }
 
 /// A machine, its status before this run, and its new binary.
@@ -73,40 +51,28 @@ impl Target<'_> {
 
 /// Sorts machines into the order of the upgrade: an interrupted trial, then servers with the leader last, then nodes.
 fn upgrade_order(machine: &Machine, status: &MachineStatus) -> (bool, bool, bool, String) {
-    (!status.is_on_trial, !machine.is_server, status.is_leader, machine.name.clone())
-}
-
-pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    // In kubectl's format, an error of the API would lose the step that it belongs to.
-    print_text(&upgrade(options).await.map_err(|error| anyhow!("{error:#}"))?)?;
-    Ok(ExitCode::SUCCESS)
+    (!status.is_on_trial, !machine.is_server(), status.is_leader, machine.name.clone())
 }
 
 /// Returns the text for stdout.
-async fn upgrade(options: Options) -> anyhow::Result<String> {
-    ensure!(options.min_ready < options.timeout, "--timeout must be longer than --min-ready");
-    let binaries = binary::read_all(&options.binary, &options.sha256)?;
-
-    let api = options.cluster.api()?;
-    let (entry_server, servers) = list_servers(&api).await?;
-    if options.dry_run {
-        let targets = list_targets(&api, &servers, &binaries, &options).await?;
-        stored_objects::report(&api, &binaries, options.progress).await;
+pub async fn run(api: &Api, request: &Request) -> anyhow::Result<String> {
+    let binaries = &request.binaries;
+    let (entry_server, servers) = list_servers(api).await?;
+    if request.dry_run {
+        let targets = list_targets(api, &servers, request).await?;
+        stored_objects::report(api, binaries, request.progress).await;
         return Ok(plan(&targets));
     }
 
-    let lock = UpgradeLock::acquire(&api, options.progress).await?;
+    let lock = UpgradeLock::acquire(api, request.progress).await?;
     let rollout = async {
-        super::reboot::ensure_none(&api).await?;
-        let targets = list_targets(&api, &servers, &binaries, &options).await?;
+        crate::reboot::ensure_none(api).await?;
+        let targets = list_targets(api, &servers, request).await?;
         if targets.iter().any(Target::is_pending) {
-            stored_objects::report(&api, &binaries, options.progress).await;
+            stored_objects::report(api, binaries, request.progress).await;
         }
 
-        let timeout = Duration::from_secs(options.timeout.into());
-        let min_ready = Duration::from_secs(options.min_ready.into());
-        let trial = Trial { timeout, min_ready };
-        Rollout { targets, trial, lock: &lock, progress: options.progress }.run(&api, &entry_server).await
+        Rollout { targets, trial: request.trial, lock: &lock, progress: request.progress }.run(api, &entry_server).await
     };
 
     let result = tokio::select! {
@@ -120,13 +86,15 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
 
 /// Returns the name of the server behind `api`, and all servers.
 async fn list_servers(api: &Api) -> anyhow::Result<(String, Vec<Machine>)> {
-    let list = api.get(PATH).await.map_err(|error| match error.downcast_ref() {
-        Some(ApiError { code: 403, .. }) => error.context("only a cluster administrator can upgrade the cluster"),
-        Some(ApiError { code: 404, .. }) => anyhow!("the server at {}: {}", api.host(), machine::UNSUPPORTED),
-        _ => error,
+    let ServerList { server, servers } = api.request(&SERVERS, &()).await.map_err(|error| match error {
+        Error::Forbidden(_) => anyhow!(error).context("only a cluster administrator can upgrade the cluster"),
+        Error::NotFound(_) => anyhow!("the server at {}: {}", api.host(), machine::UNSUPPORTED),
+        _ => error.into(),
     })?;
-    let ServerList { server, servers } = skiff_json::from_value(list)?;
-    Ok((server, servers.into_iter().map(|name| Machine { api: api.clone(), name, is_server: true }).collect()))
+    Ok((
+        server,
+        servers.into_iter().map(|name| Machine { api: api.clone(), name, kind: MachineKind::Server }).collect(),
+    ))
 }
 
 async fn wait_healthy(machines: Vec<Machine>, limit: Duration) -> anyhow::Result<Vec<(Machine, MachineStatus)>> {
@@ -135,24 +103,20 @@ async fn wait_healthy(machines: Vec<Machine>, limit: Duration) -> anyhow::Result
 }
 
 /// Lists the machines in order. Fails unless each is healthy, can be upgraded and has a binary.
-async fn list_targets<'a>(
-    api: &Api,
-    servers: &[Machine],
-    binaries: &'a [Binary],
-    options: &Options,
-) -> anyhow::Result<Vec<Target<'a>>> {
-    let _step = options.progress.step("checking the servers and nodes");
+async fn list_targets<'a>(api: &Api, servers: &[Machine], request: &'a Request) -> anyhow::Result<Vec<Target<'a>>> {
+    let binaries = &request.binaries;
+    let _step = request.progress.step("checking the servers and nodes");
     let mut statuses = wait_healthy(servers.to_vec(), PREFLIGHT_TIMEOUT).await?;
 
-    let nodes = api.get("/api/v1/nodes").await?;
-    let mut names: Vec<&str> = meta::list_at(&nodes, &["items"]).iter().map(meta::name).collect();
+    let nodes = api.all::<Node>().list(&Selector::ALL).await?;
+    let mut names: Vec<&str> = nodes.iter().map(Node::name).collect();
     names.retain(|name| !statuses.iter().any(|(server, status)| server.name == *name && status.has_agent));
-    if let Some(name) = options.skip.iter().find(|name| !names.contains(&name.as_str())) {
+    if let Some(name) = request.skip.iter().find(|name| !names.contains(&name.as_str())) {
         bail!("--skip {name}: there is no such node, or it is a server; `skiff member rm` removes a lost server");
     }
-    names.retain(|name| !options.skip.iter().any(|skipped| skipped == name));
+    names.retain(|name| !request.skip.iter().any(|skipped| skipped == name));
 
-    let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), is_server: false });
+    let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), kind: MachineKind::Node });
     let nodes = wait_healthy(nodes.collect(), PREFLIGHT_TIMEOUT).await;
     statuses.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
     statuses.sort_by_key(|(machine, status)| upgrade_order(machine, status));
@@ -165,9 +129,10 @@ async fn list_targets<'a>(
         let binary = binaries.iter().find(|binary| binary.architecture == status.architecture).with_context(|| {
             let architectures: Vec<_> = binaries.iter().map(|binary| binary.architecture).collect();
             format!(
-                "{machine} needs a binary for {}, not {}; add it with --binary",
+                "{machine} needs a binary for {}, not {}; add it with --binary {}",
                 status.architecture,
-                architectures.join(" or ")
+                architectures.join(" or "),
+                crate::binary::release_file(&status.architecture).unwrap_or("FILE")
             )
         })?;
 
@@ -241,16 +206,11 @@ impl Rollout<'_> {
         }
 
         let step = self.progress.step("taking a backup");
-        let backup = api.call("POST", skiff_server::backup::NOW, "", bytes::Bytes::new()).await;
-        let backup = backup.context("taking a backup")?;
-        if let Some(warning) = backup["warning"].as_str() {
+        let backup = api.request(&backup::NOW, &()).await.context("taking a backup")?;
+        if let Some(warning) = backup.warning {
             eprintln!("warning: {warning}");
         }
-        step.set_message(format!(
-            "backup: {} on {}",
-            meta::str_at(&backup, &["path"]),
-            meta::str_at(&backup, &["server"])
-        ));
+        step.set_message(format!("backup: {} on {}", backup.path, backup.server));
         Ok(())
     }
 
@@ -266,10 +226,10 @@ impl Rollout<'_> {
         while !pending.is_empty() {
             let step = self.progress.step(format!("checking the servers; machines left: {}", pending.len()));
             // A restart must not cost the quorum, and the leader may have changed.
-            let servers = self.wait_for(|machine| machine.is_server).await?;
+            let servers = self.wait_for(|machine| machine.is_server()).await?;
             pending.sort_by_key(|target| {
                 let current =
-                    servers.iter().find(|(server, _)| target.machine.is_server && server.name == target.machine.name);
+                    servers.iter().find(|(server, _)| target.machine.is_server() && server.name == target.machine.name);
                 upgrade_order(&target.machine, current.map_or(&target.status, |(_, status)| status))
             });
 
@@ -292,10 +252,10 @@ impl Rollout<'_> {
             self.lock.check().await?;
             let step = self.progress.step(format!("{machine}: checking whether to roll back"));
             let restore = async {
-                let status = machine.call("status").await?;
+                let status = machine.call(Action::Status).await?;
                 let Some(previous) = status.previous.filter(|_| status.sha256 == binary.sha256) else { return Ok(()) };
-                if machine.is_server {
-                    self.wait_for(|other| other.is_server && other.name != machine.name).await?;
+                if machine.is_server() {
+                    self.wait_for(|other| other.is_server() && other.name != machine.name).await?;
                 }
                 machine.switch(&previous, self.trial, &step).await?;
                 step.set_message(format!("{machine}: rolled back"));
@@ -317,7 +277,7 @@ impl Rollout<'_> {
             return;
         }
         let clean = async |Target { machine, .. }: &Target| {
-            if let Err(error) = machine.call("clean").await {
+            if let Err(error) = machine.call(Action::Clean).await {
                 eprintln!("warning: {machine} still has the files of the upgrade: {error:#}");
             }
         };

@@ -3,19 +3,18 @@
 //! Only the new binary knows its rules, so it gets the objects on its standard input. The findings are warnings: one
 //! tenant's object must not keep a cluster from being upgraded or rolled back.
 
+use super::in_memory::InMemory;
+use crate::binary::Binary;
+use crate::connection::encode;
+use crate::discovery::{Discovery, Resource};
+use crate::object_check::{Evaluation, HEADER};
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
-use skiff_client::Api;
+use skiff_client::{Api, Selector};
 use skiff_console::progress::ProgressArgs;
-use skiff_operations::binary::Binary;
-use skiff_operations::connection::encode;
-use skiff_operations::discovery::{Discovery, Resource};
-use skiff_operations::object_check::{Evaluation, HEADER};
 use skiff_types::meta;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::Write as _;
-use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 const PAGE_OBJECTS: usize = 500;
@@ -67,17 +66,29 @@ async fn find(api: &Api, binaries: &[Binary], gaps: &mut Vec<String>) -> anyhow:
 
 /// One version of each resource in the cluster's store, with the CRDs first. Events expire, and are left out.
 async fn stored_resources(api: &Api) -> anyhow::Result<Vec<Resource>> {
-    let services = api.get("/apis/apiregistration.k8s.io/v1/apiservices").await?;
-    let aggregated =
-        meta::list_at(&services, &["items"]).iter().filter(|service| !service["spec"]["service"].is_null());
-    let aggregated: Vec<_> = aggregated.map(|service| meta::str_at(service, &["spec", "group"])).collect();
+    #[derive(serde::Deserialize)]
+    struct ApiService {
+        spec: Spec,
+    }
+    #[derive(serde::Deserialize)]
+    struct Spec {
+        #[serde(default)]
+        group: String,
+        service: Option<serde::de::IgnoredAny>,
+    }
+
+    let mut aggregated = Vec::new();
+    for service in api.dynamic("apiregistration.k8s.io/v1", "apiservices", "").list(&Selector::ALL).await? {
+        let ApiService { spec } = skiff_json::from_value(service)?;
+        aggregated.extend(spec.service.map(|_| spec.group));
+    }
 
     let mut seen = BTreeSet::new();
     let mut resources = Discovery::load(api).await?.resources().to_vec();
     resources.retain(|resource| {
         resource.verbs.iter().any(|verb| verb == "watch")
             && !matches!(resource.qualified().as_str(), "event" | "event.events.k8s.io")
-            && !aggregated.contains(&resource.group.as_str())
+            && !aggregated.contains(&resource.group)
             && seen.insert(resource.qualified())
     });
     resources.sort_by_key(|resource| resource.group != "apiextensions.k8s.io");
@@ -104,13 +115,14 @@ async fn list(api: &Api, resource: &Resource, lines: &mut Vec<u8>) -> anyhow::Re
 
 /// Returns the new binary's findings, or `None` if its release has no such check.
 async fn run_new_binary(binaries: &[Binary], objects: &[u8]) -> anyhow::Result<Option<Vec<String>>> {
+    ensure!(cfg!(target_os = "linux"), "it runs only on Linux; for its own rules, use the client of the new release");
     let binary = binaries.iter().find(|binary| binary.architecture == std::env::consts::ARCH);
     let binary = binary.with_context(|| format!("add a --binary for {}", std::env::consts::ARCH))?;
 
     // A copy has the verified content, and runs even if the download is not executable.
-    let program = in_memory(&binary.content)?;
-    let mut command = tokio::process::Command::new(path_of(&program));
-    command.arg0("skiff").arg("check-objects").stdin(in_memory(objects)?).kill_on_drop(true);
+    let program = InMemory::new(&binary.content)?;
+    let mut command = tokio::process::Command::new(program.path());
+    command.arg0("skiff").arg("check-objects").stdin(InMemory::new(objects)?.0).kill_on_drop(true);
     let output = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await.context("it did not exit")??;
     if output.status.code() == Some(USAGE_ERROR) {
         return Ok(None);
@@ -120,15 +132,4 @@ async fn run_new_binary(binaries: &[Binary], objects: &[u8]) -> anyhow::Result<O
     let text = String::from_utf8_lossy(&output.stdout);
     let findings = text.strip_prefix(HEADER).context("its output has an unknown format")?;
     Ok(Some(findings.lines().map(String::from).collect()))
-}
-
-/// A read-only file that is on no disk.
-fn in_memory(content: &[u8]) -> std::io::Result<File> {
-    let mut file = skiff_runtime::executable_memfd()?;
-    file.write_all(content)?;
-    File::open(path_of(&file))
-}
-
-fn path_of(file: &File) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }

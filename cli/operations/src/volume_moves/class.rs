@@ -1,9 +1,9 @@
 //! Plans `skiff volume move --class`.
 
 use super::plan::{Group, Plan, Planner};
+use crate::replicated::{self, Pool};
+use crate::volumes;
 use skiff_client::Api;
-use skiff_operations::replicated::{self, Pool};
-use skiff_operations::volumes;
 use skiff_types::volume_classes::Class;
 use skiff_types::volume_moves::{Amount, MovedVolume};
 use skiff_types::volume_restores::ReplicatedAction;

@@ -1,13 +1,13 @@
 //! Plans moves on a copy of the cluster: which volumes go together, and which node has room for them and their pods.
 
+use crate::connection::encode;
+use crate::whatif::WhatIf;
+use crate::{admin, volumes};
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::Api;
+use skiff_client::kinds::{OwnerReference, ResourceExt as _};
 use skiff_console::units::binary_bytes;
-use skiff_json::json;
-use skiff_operations::connection::encode;
-use skiff_operations::volumes;
-use skiff_operations::whatif::WhatIf;
-use skiff_server::volumes::MoveRequest;
+use skiff_routes::volumes::{MOVE, MoveRequest};
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::volume_classes::Class;
 use skiff_types::volume_moves::{Amount, Move, MovedVolume};
@@ -93,8 +93,7 @@ pub struct Plan {
 impl Plan {
     pub async fn submit(&self, api: &Api, dry_run: bool) -> anyhow::Result<Move> {
         let volumes = self.group.volumes.iter().map(|volume| volume.name.clone()).collect();
-        volumes::call(api, "move", json!(MoveRequest { volumes, to: self.to.clone(), class: self.class, dry_run }))
-            .await
+        admin::request(api, &MOVE, &MoveRequest { volumes, to: self.to.clone(), class: self.class, dry_run }).await
     }
 }
 
@@ -196,18 +195,18 @@ impl Planner<'_> {
 
     /// A `nodeName` in the template bypasses the scheduler, so the pod's replacement would not follow its volume.
     pub async fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
-        let Some(owner) = skiff_types::meta::controller_of(self.cluster.object(pod)?) else { return Ok(()) };
-        let [version, kind, name] =
-            ["apiVersion", "kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());
-        let base = match version {
-            "apps/v1" | "batch/v1" => "apis",
-            "v1" if kind == "ReplicationController" => "api",
-            _ => return Ok(()),
-        };
+        let object = self.cluster.pod(pod)?;
+        let Some(OwnerReference { api_version, kind, name, .. }) = object.controller() else { return Ok(()) };
+        if !matches!(
+            (api_version.as_str(), kind.as_str()),
+            ("apps/v1" | "batch/v1", _) | ("v1", "ReplicationController")
+        ) {
+            return Ok(());
+        }
 
         let plural = encode(&format!("{}s", kind.to_lowercase()));
-        let path = format!("/{base}/{version}/namespaces/{}/{plural}/{}", pod.namespace, encode(name));
-        let owner = self.api.get(&path).await.with_context(|| format!("reading the owner of the pod {pod}"))?;
+        let owners = self.api.dynamic(api_version, &plural, &pod.namespace);
+        let owner = owners.get(name).await.with_context(|| format!("reading the owner of the pod {pod}"))?;
         let is_pinned = owner["spec"]["template"]["spec"]["nodeName"].as_str().is_some_and(|node| !node.is_empty());
         ensure!(
             !is_pinned,

@@ -1,14 +1,14 @@
 //! The client side of one server or node during an upgrade: status, transfer, and a restart with another binary.
 
+use crate::binary::Binary;
+use crate::polling::Poller;
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use http_body_util::StreamBody;
-use skiff_client::{Api, ApiError, response_value};
+use http_body_util::{Empty, StreamBody};
+use skiff_client::{Api, Error};
 use skiff_console::progress::Step;
-use skiff_daemon::upgrade::MachineStatus;
-use skiff_operations::binary::Binary;
-use skiff_operations::polling::Poller;
-use skiff_server::upgrade::PATH;
+use skiff_routes::upgrade::{ACT, Action, MachineAction, MachineStatus};
+use skiff_routes::{MachineKind, Route, Stream};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -22,12 +22,12 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct Machine {
     pub api: Api,
     pub name: String,
-    pub is_server: bool,
+    pub kind: MachineKind,
 }
 
 impl std::fmt::Display for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", if self.is_server { "server" } else { "node" }, self.name)
+        write!(f, "{} {}", self.kind.noun(), self.name)
     }
 }
 
@@ -38,53 +38,58 @@ pub struct Trial {
     pub min_ready: Duration,
 }
 
-/// An error response of the machine itself, which a retry does not change.
-#[derive(Debug)]
-pub struct Rejected(String);
-
-impl std::fmt::Display for Rejected {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// An error response of the machine itself, which a retry does not change.
+    #[error("{0}")]
+    Rejected(String),
+    #[error(transparent)]
+    Failed(anyhow::Error),
 }
-
-impl std::error::Error for Rejected {}
 
 pub const UNSUPPORTED: &str = "it runs a release without `skiff upgrade`; upgrade it by hand this once";
 
-fn parse(response: anyhow::Result<skiff_json::Value>) -> anyhow::Result<MachineStatus> {
-    let response = response.map_err(|error| match error.downcast_ref::<ApiError>() {
-        Some(ApiError { code: 404 | 405, .. }) => Rejected(UNSUPPORTED.into()).into(),
-        Some(ApiError { code: 409, status }) => Rejected(status["message"].as_str().unwrap_or_default().into()).into(),
-        Some(ApiError { code: 502 | 503, status }) => {
-            anyhow!("{}", status["message"].as_str().unwrap_or("unavailable"))
+impl From<Error> for CallError {
+    fn from(error: Error) -> CallError {
+        match error {
+            Error::NotFound(_) | Error::MethodNotAllowed(_) => CallError::Rejected(UNSUPPORTED.into()),
+            Error::Conflict(status) => CallError::Rejected(status.message),
+            Error::Server(status) if matches!(status.code, 502 | 503) => CallError::Failed(anyhow!(status.message)),
+            error => CallError::Failed(error.into()),
         }
-        _ => error,
-    });
-    Ok(skiff_json::from_value(response?)?)
+    }
 }
 
 impl Machine {
-    fn path(&self, action: &str) -> String {
-        format!("{PATH}/{}/{}/{action}", if self.is_server { "servers" } else { "nodes" }, self.name)
+    pub fn is_server(&self) -> bool {
+        self.kind == MachineKind::Server
     }
 
-    pub async fn call(&self, action: &str) -> anyhow::Result<MachineStatus> {
-        let response = timeout(REQUEST_TIMEOUT, self.api.call("POST", &self.path(action), "", Bytes::new())).await;
-        parse(response.context("it does not respond")?)
+    fn route(&self, action: Action) -> Route<Stream, MachineStatus> {
+        ACT.at(MachineAction { kind: self.kind, name: self.name.clone(), action })
+    }
+
+    async fn send(&self, action: Action) -> Result<MachineStatus, Error> {
+        self.api.request_upload(&self.route(action), Empty::<Bytes>::new()).await
+    }
+
+    pub async fn call(&self, action: Action) -> Result<MachineStatus, CallError> {
+        let response = timeout(REQUEST_TIMEOUT, self.send(action)).await;
+        Ok(response.context("it does not respond").map_err(CallError::Failed)??)
     }
 
     /// Returns the status once the machine is healthy and no rollback is in progress.
     pub async fn wait_healthy(&self, max_wait: Duration) -> anyhow::Result<MachineStatus> {
         let poller = Poller::new(POLL_INTERVAL, max_wait);
         loop {
-            let problem = match self.call("status").await {
+            let problem = match self.call(Action::Status).await {
                 Ok(MachineStatus { problem: Some(problem), .. }) => anyhow!(problem),
                 Ok(status) if status.is_watched && !status.is_on_trial => anyhow!("an earlier upgrade is still active"),
                 Ok(status) => return Ok(status),
-                Err(error) => error,
+                Err(CallError::Rejected(reason)) => bail!("{self} is not ready for an upgrade: {reason}"),
+                Err(CallError::Failed(error)) => error,
             };
-            if poller.has_expired() || problem.is::<Rejected>() {
+            if poller.has_expired() {
                 return Err(problem.context(format!("{self} is not ready for an upgrade")));
             }
             poller.pause().await;
@@ -92,14 +97,10 @@ impl Machine {
     }
 
     /// Transfers a binary, from the API server if that has it. The machine verifies and runs it.
-    pub async fn stage(&self, binary: &Binary, step: &Step) -> anyhow::Result<()> {
-        let copy_response =
-            self.api.call("POST", &self.path(&format!("copy/{}", binary.sha256)), "", Bytes::new()).await;
-        if !matches!(
-            copy_response.as_ref().map_err(|error| error.downcast_ref()),
-            Err(Some(ApiError { code: 410, .. }))
-        ) {
-            return parse(copy_response).map(drop);
+    pub async fn stage(&self, binary: &Binary, step: &Step) -> Result<(), CallError> {
+        match self.send(Action::Copy { sha256: binary.sha256.clone() }).await {
+            Err(Error::Gone(_)) => {}
+            copied => return Ok(copied.map(drop)?),
         }
 
         let content = binary.content.clone();
@@ -112,20 +113,18 @@ impl Machine {
         });
 
         let body = StreamBody::new(futures_util::stream::iter(frames));
-        let response = self.api.upload(&self.path(&format!("stage/{}", binary.sha256)), body).await?;
-        parse(response_value(response).await).map(drop)
+        self.api.request_upload(&self.route(Action::Stage { sha256: binary.sha256.clone() }), body).await?;
+        Ok(())
     }
 
     /// Restarts the machine with a staged binary, or continues that trial, and confirms it once it has stayed healthy.
     /// After a failure, this waits for the machine to roll itself back.
     pub async fn switch(&self, sha256: &str, trial: Trial, step: &Step) -> anyhow::Result<()> {
-        if self.call("status").await?.sha256 != sha256 {
+        if self.call(Action::Status).await?.sha256 != sha256 {
             // The restart can cut off the response, so the status decides.
-            let response = self.call(&format!("try/{sha256}/{}", trial.timeout.as_secs())).await;
-            if let Err(error) = response
-                && error.is::<Rejected>()
-            {
-                return Err(error);
+            let action = Action::Try { sha256: sha256.into(), timeout_seconds: trial.timeout.as_secs() };
+            if let Err(CallError::Rejected(reason)) = self.call(action).await {
+                bail!(reason);
             }
         }
 
@@ -135,7 +134,7 @@ impl Machine {
         while !poller.has_expired() {
             poller.pause().await;
             let since = healthy_since.take();
-            match self.call("status").await {
+            match self.call(Action::Status).await {
                 Ok(status) if status.sha256 != sha256 && !status.is_watched => {
                     let reason = status.trial_failure.unwrap_or("it restarted before the confirmation".into());
                     bail!("{reason} (last state: {problem}); the machine has returned to its installed binary");
@@ -146,7 +145,7 @@ impl Machine {
                     let since = since.unwrap_or_else(Instant::now);
                     healthy_since = Some(since);
                     if since.elapsed() >= trial.min_ready {
-                        match self.call(&format!("confirm/{sha256}")).await {
+                        match self.call(Action::Confirm { sha256: sha256.into() }).await {
                             Ok(_) => return Ok(()),
                             Err(error) => {
                                 problem = format!("{error:#}");

@@ -1,0 +1,35 @@
+//! A read-only, executable file that is on no disk. Only Linux has one, and only Linux can run a new binary.
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
+
+pub struct InMemory(pub File);
+
+impl InMemory {
+    pub fn new(content: &[u8]) -> io::Result<InMemory> {
+        let mut writable = InMemory(create()?);
+        writable.0.write_all(content)?;
+        File::open(writable.path()).map(InMemory)
+    }
+
+    pub fn path(&self) -> String {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd())
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn create() -> io::Result<File> {
+    match memfd_create(c"skiff", MFdFlags::MFD_CLOEXEC | MFdFlags::from_bits_retain(nix::libc::MFD_EXEC)) {
+        // Before Linux 6.3 the flag is unknown, and every memfd is executable.
+        Err(nix::Error::EINVAL) => Ok(memfd_create(c"skiff", MFdFlags::MFD_CLOEXEC)?.into()),
+        Err(nix::Error::EACCES) => Err(io::Error::other("the sysctl vm.memfd_noexec forbids programs in memory")),
+        created => Ok(created?.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn create() -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
