@@ -1,6 +1,5 @@
 //! The flags that several subcommands share.
 
-use super::flags::source;
 use crate::machine::Machine;
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::connection::KubeconfigArgs;

@@ -29,7 +29,6 @@ mod version;
 
 use crate::machine::Machine;
 use flags::{ConvertArgs, ProjectArgs, StopArgs};
-use skiff_projects::releases::History;
 use std::process::ExitCode;
 
 /// Run a Compose file on the cluster, in a namespace named after the project

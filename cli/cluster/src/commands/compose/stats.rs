@@ -1,8 +1,8 @@
 //! `skiff compose stats`: the resource usage of the project's containers, in Docker's columns and formats.
 
-use skiff_client::kinds::ResourceExt as _;
 use skiff_console::print::{print_bytes, print_text};
 use skiff_console::table::Table;
+use skiff_console::units::{binary_bytes, decimal_bytes};
 use skiff_json::Value;
 use skiff_projects::cluster::objects::Objects;
 use skiff_projects::containers::{self, Container, built_in};
