@@ -8,6 +8,9 @@ mod codec;
 pub mod store {
     #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("skiff.store.v1");
+
+    /// The format of the commands that this version writes, and the newest that it understands.
+    pub const COMMAND_FORMAT: u32 = 2;
 }
 
 /// Between the control plane and the agents: `fleet.proto`.

@@ -94,7 +94,7 @@ impl Bucket {
     }
 
     pub(crate) fn connect(&self) -> anyhow::Result<Connection> {
-        let builder = self.builder.clone().with_http_connector(Transport::new()?);
+        let builder = self.builder.clone().with_http_connector(Transport::default());
         Ok(Connection { store: Arc::new(builder.clone().build()?), builder })
     }
 

@@ -1,6 +1,6 @@
 //! The files of a restic repository in the backup folder.
 
-use crate::stored::drop_cache;
+use crate::disk::drop_cache;
 use crate::{DiskThreshold, NewFile, RepositoryFiles, SparingFile};
 use bytes::Bytes;
 use skiff_restic::{PACKS, Storage, WHOLE_FILE};

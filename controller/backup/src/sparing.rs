@@ -19,13 +19,14 @@ pub struct SparingFile<'a> {
 }
 
 impl Write for SparingFile<'_> {
+    #[allow(clippy::useless_conversion, reason = "block counts have 32 bits on macOS")]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let disk = nix::sys::statvfs::fstatvfs(self.file)?;
-        let capacity = disk.blocks().saturating_mul(disk.fragment_size());
+        let capacity = u64::from(disk.blocks()).saturating_mul(disk.fragment_size());
         let margin = (capacity / 100).min(MARGIN_BYTES_MAX);
         let reserved = self.threshold.map_or(0, |threshold| threshold(capacity) + margin).max(RESERVED_BYTES_MIN);
 
-        if disk.blocks_available().saturating_mul(disk.fragment_size()) < reserved {
+        if u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()) < reserved {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 format!(

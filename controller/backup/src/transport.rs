@@ -4,6 +4,7 @@
 //! [`Rejection`], because the library hides the status.
 
 use crate::rejection::Rejection;
+use crate::timed_client::TimedClient;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
@@ -13,35 +14,16 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use std::ops::Range;
-use std::time::Duration;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for one part or pack on a slow link. A longer download continues with a new request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const ERROR_BYTES_MAX: usize = 16 << 10;
 /// The largest object that is read in full to get a range of it. No file of a repository is larger.
 const SLICED_BYTES_MAX: u64 = skiff_restic::WHOLE_FILE.end;
 
 /// Clones share their connections.
-#[derive(Clone, Debug)]
-pub struct Transport(HttpClient);
+#[derive(Clone, Debug, Default)]
+pub struct Transport(TimedClient);
 
 impl Transport {
-    pub fn new() -> reqwest::Result<Transport> {
-        let builder = || {
-            reqwest::Client::builder()
-                .redirect(reqwest::redirect::Policy::none())
-                .http1_only()
-                .connect_timeout(CONNECT_TIMEOUT)
-                .timeout(REQUEST_TIMEOUT)
-                .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
-        };
-
-        // The default fails on a machine without CA certificates, which a bucket without TLS does not need.
-        let client = builder().build().or_else(|_| builder().tls_certs_only([]).build())?;
-        Ok(Transport(HttpClient::new(client)))
-    }
-
     async fn execute(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let range = requested_range(request.headers());
         let response = self.0.execute(request).await?;

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use skiff_proto::store as pb;
 
-/// The format of the commands that this version writes, and the newest that it understands.
-pub const COMMAND_FORMAT: u32 = 2;
+pub use skiff_proto::store::COMMAND_FORMAT;
 
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq)]

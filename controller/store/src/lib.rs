@@ -77,7 +77,7 @@ pub use group::purge::PurgeError;
 pub use machine::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
 pub use offline::{
     Recovery, Reservation, RestoreOptions, SnapshotStatus, VerifyReport, recover, recover_at, reserve, restore,
-    restore_alone, snapshot_range, snapshot_status, verify,
+    restore_alone, snapshot_status, verify,
 };
 pub use raft::write_timer::WriteLatency;
 pub use serving::store::Store;

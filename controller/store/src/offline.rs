@@ -97,12 +97,6 @@ pub fn snapshot_status(file: &Path) -> anyhow::Result<SnapshotStatus> {
     })
 }
 
-/// Reads the keys of a snapshot file that start with `prefix`.
-pub fn snapshot_range(file: &Path, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
-    let request = RangeRequest { range: KeyRange::prefix(prefix.to_owned()), ..Default::default() };
-    Ok(load(file)?.kv.range(&request)?.kvs)
-}
-
 /// Keys that are not deleted.
 fn live_keys(machine: &Machine) -> usize {
     let request = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..Default::default() };

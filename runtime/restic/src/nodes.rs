@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
-use skiff_tree::{Entry, Extra, Stat, Time, Xattr};
+use skiff_tree_format::entry::{Entry, Extra, Stat, Time};
+use skiff_tree_format::mode;
+use skiff_tree_format::stream::Xattr;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -16,7 +18,7 @@ pub const ROOT: &str = "data";
 const EXTENTS: &str = "skiff.extents";
 
 /// Pairs of a bit in a Linux mode and the same one in restic's, which is Go's `FileMode`.
-const MODE_BITS: [(u32, u32); 3] = [(libc::S_ISUID, 1 << 23), (libc::S_ISGID, 1 << 22), (libc::S_ISVTX, 1 << 20)];
+const MODE_BITS: [(u32, u32); 3] = [(mode::S_ISUID, 1 << 23), (mode::S_ISGID, 1 << 22), (mode::S_ISVTX, 1 << 20)];
 /// The times that restic can parse: the years 1 to 9998.
 const SECONDS_MIN: i64 = -62_135_596_800;
 const SECONDS_MAX: i64 = 253_370_764_799;
@@ -32,12 +34,12 @@ pub fn to_node(entry: &Entry, version: Time) -> io::Result<Node> {
     }
 
     let (node_type, type_bits) = match stat.format() {
-        libc::S_IFDIR => (NodeType::Dir, 1 << 31),
-        libc::S_IFLNK => (NodeType::from_link(&link_target), 1 << 27),
-        libc::S_IFBLK => (NodeType::Dev { device }, 1 << 26),
-        libc::S_IFCHR => (NodeType::Chardev { device }, 1 << 26 | 1 << 21),
-        libc::S_IFIFO => (NodeType::Fifo, 1 << 25),
-        libc::S_IFSOCK => (NodeType::Socket, 1 << 24),
+        mode::S_IFDIR => (NodeType::Dir, 1 << 31),
+        mode::S_IFLNK => (NodeType::from_link(&link_target), 1 << 27),
+        mode::S_IFBLK => (NodeType::Dev { device }, 1 << 26),
+        mode::S_IFCHR => (NodeType::Chardev { device }, 1 << 26 | 1 << 21),
+        mode::S_IFIFO => (NodeType::Fifo, 1 << 25),
+        mode::S_IFSOCK => (NodeType::Socket, 1 << 24),
         _ => (NodeType::File, 0),
     };
     let special_bits: u32 = MODE_BITS.iter().filter(|(linux, _)| stat.mode & linux != 0).map(|(_, go)| go).sum();
@@ -76,13 +78,13 @@ fn timestamp(time: Time) -> Option<Timestamp> {
 pub fn to_entry(node: &Node, path: &Path) -> io::Result<Entry> {
     let meta = &node.meta;
     let (format, device) = match node.node_type {
-        NodeType::File => (libc::S_IFREG, 0),
-        NodeType::Dir => (libc::S_IFDIR, 0),
-        NodeType::Symlink { .. } => (libc::S_IFLNK, 0),
-        NodeType::Dev { device } => (libc::S_IFBLK, device),
-        NodeType::Chardev { device } => (libc::S_IFCHR, device),
-        NodeType::Fifo => (libc::S_IFIFO, 0),
-        NodeType::Socket => (libc::S_IFSOCK, 0),
+        NodeType::File => (mode::S_IFREG, 0),
+        NodeType::Dir => (mode::S_IFDIR, 0),
+        NodeType::Symlink { .. } => (mode::S_IFLNK, 0),
+        NodeType::Dev { device } => (mode::S_IFBLK, device),
+        NodeType::Chardev { device } => (mode::S_IFCHR, device),
+        NodeType::Fifo => (mode::S_IFIFO, 0),
+        NodeType::Socket => (mode::S_IFSOCK, 0),
     };
     let mode = meta.mode.unwrap_or_default();
     let special_bits: u32 = MODE_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(linux, _)| linux).sum();

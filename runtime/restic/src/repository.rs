@@ -7,8 +7,8 @@ use crate::storage::{CONFIG, KEYS, SNAPSHOTS, Storage, WHOLE_FILE, is_id};
 use ring::digest::{SHA256, digest};
 use rustic_core::repofile::{Chunker, ConfigFile};
 use rustic_core::{
-    Credentials, Id, IndexedFullStatus, KeyOptions, LimitOption, OpenStatus, PruneOptions, RepairIndexOptions,
-    RepositoryBackends, RepositoryOptions,
+    Credentials, Id, IndexedFullStatus, KeyOptions, OpenStatus, RepairIndexOptions, RepositoryBackends,
+    RepositoryOptions,
 };
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -119,12 +119,14 @@ impl Repository {
     }
 
     /// Deletes the packs that no snapshot needs. With `repack`, it also rewrites partly used ones, which needs space.
+    #[cfg(feature = "write")]
     pub fn prune(&self, repack: bool) -> io::Result<()> {
         self.prepare()?;
         let repository = self.open()?;
 
-        let max_repack = LimitOption::Percentage(if repack { 25 } else { 0 });
-        let options = PruneOptions::default().instant_delete(true).fast_repack(true).max_repack(max_repack);
+        let max_repack = rustic_core::LimitOption::Percentage(if repack { 25 } else { 0 });
+        let options =
+            rustic_core::PruneOptions::default().instant_delete(true).fast_repack(true).max_repack(max_repack);
         let plan = self.backend.result(repository.prune_plan(&options))?;
         self.backend.result(repository.prune(&options, plan))
     }

@@ -2,10 +2,10 @@
 
 use crate::handle::{Handle, at};
 use crate::remove::remove_dir_all;
-use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, invalid};
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
+use skiff_tree_format::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, invalid};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};

@@ -1,11 +1,12 @@
 //! The content of a file in a [`Pass`](crate::Pass): where it is kept, and how it is read.
 
-use crate::entry::{Entry, Stat};
+use crate::describe::to_stat;
 use crate::handle::{Handle, at};
 use crate::scan::read_padded;
 use crate::spool::Spool;
-use crate::stream::BLOCK_BYTES;
 use parking_lot::{Mutex, MutexGuard};
+use skiff_tree_format::entry::Entry;
+use skiff_tree_format::stream::BLOCK_BYTES;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -75,7 +76,7 @@ impl Sources {
     /// Returns `None` if the path no longer leads to the listed file.
     fn open(&self, entry: &Entry) -> io::Result<Option<File>> {
         let Some(file) = self.root.descendant(&entry.path)? else { return Ok(None) };
-        let found = Stat::from(file.stat(OsStr::new(""))?);
+        let found = to_stat(file.stat(OsStr::new(""))?);
         let is_same = found.format() == libc::S_IFREG && found.inode == entry.stat.inode;
         is_same.then(|| File::open(file.path())).transpose()
     }

@@ -4,9 +4,9 @@
 //! or restic snapshot stores all of it, and is what other programs can restore. A pass therefore reads a limited
 //! amount. Beyond that it *packs* a file: the content is only its extents, one after another.
 
-use crate::entry::Stat;
 use crate::handle::Handle;
 use nix::unistd::{Whence, lseek};
+use skiff_tree_format::entry::Stat;
 use std::collections::HashSet;
 use std::fs::File;
 use std::io;

@@ -1,9 +1,9 @@
 //! Handles to files that stay valid while a pod replaces their paths, for example with symbolic links.
 
-use crate::limits::FILES_MAX;
-use crate::stream::Xattr;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{FileStat, fstatat};
+use skiff_tree_format::limits::FILES_MAX;
+use skiff_tree_format::stream::Xattr;
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io;

@@ -22,31 +22,30 @@
 mod apply;
 pub mod archive;
 mod content;
-mod entry;
+mod describe;
 mod extents;
 mod handle;
-mod limits;
-mod packer;
 mod pass;
 mod receiver;
 mod remove;
 mod scan;
 mod sender;
 mod spool;
-mod stream;
+mod unpack;
 mod usage;
 mod walk;
 
 pub use content::{Check, FileReader, ReadEarlier};
-pub use entry::{Entry, Extra, Stat, Time};
 pub use handle::Handle;
-pub use limits::DEPTH_MAX;
-pub use packer::{Packer, pack, piped, unpack};
 pub use pass::{Pass, Pause};
 pub use receiver::Receiver;
 pub use remove::remove_dir_all;
 pub use sender::{Sender, WRITE_DURATION_MAX};
-pub use stream::Xattr;
+pub use skiff_tree_format::entry::{Entry, Extra, Stat, Time};
+pub use skiff_tree_format::limits::DEPTH_MAX;
+pub use skiff_tree_format::packer::{Packer, pack, piped};
+pub use skiff_tree_format::stream::Xattr;
+pub use unpack::unpack;
 pub use usage::{Usage, usage};
 pub use walk::{Step, Walk};
 

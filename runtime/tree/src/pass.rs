@@ -4,15 +4,16 @@
 //! paused: it lists the tree again, and keeps the content of what has changed in a spool, to be read after the pause.
 
 use crate::content::{self, Check, Content, FileReader, ReadEarlier, Sources};
-use crate::entry::{Entry, Stat, Time};
+use crate::describe::{read_entry, to_stat};
 use crate::extents::Planner;
 use crate::handle::{Handle, at};
-use crate::limits::Tally;
 use crate::sender::{WRITE_DURATION_MAX, settle};
 use crate::spool::Spool;
 use crate::usage::Usage;
 use crate::walk::{Step, Walk};
 use nix::sys::stat::FileStat;
+use skiff_tree_format::entry::{Entry, Time};
+use skiff_tree_format::limits::Tally;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
@@ -218,8 +219,8 @@ impl<'a> Listing<'a> {
     /// Returns the names in a directory.
     fn add(&mut self, file: &Handle, path: &Path, depth: usize, check: &Check) -> io::Result<Option<Vec<OsString>>> {
         let stat = file.stat(OsStr::new(""))?;
-        let extents = self.planner.plan(file, &stat.into(), stat.st_blocks as u64 * 512)?;
-        let entry = Entry::read(file, path, stat, extents)?;
+        let extents = self.planner.plan(file, &to_stat(stat), stat.st_blocks as u64 * 512)?;
+        let entry = read_entry(file, path, stat, extents)?;
         let content = self.keep_content(file, &entry, check)?;
 
         let is_dir = entry.stat.is_dir();
@@ -254,7 +255,7 @@ impl<'a> Listing<'a> {
         let old = &first.files[self.cursor].0;
         let stat = dir.stat(name).ok()?;
 
-        let is_proven = !old.stat.is_dir() && old.stat.ctime < first.settled_before && old.stat == Stat::from(stat);
+        let is_proven = !old.stat.is_dir() && old.stat.ctime < first.settled_before && old.stat == to_stat(stat);
         // A rename above a further hard link can make it the first, which needs the content.
         let lacks_content = old.packed().is_some_and(<[_]>::is_empty) && !self.planner.is_further_link(&old.stat);
         (is_proven && !lacks_content).then(|| (old.clone(), stat))

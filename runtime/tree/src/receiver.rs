@@ -2,7 +2,7 @@
 
 use crate::apply::{apply_all, remove};
 use crate::scan::{Indexed, scan};
-use crate::stream::{self, Change, invalid};
+use skiff_tree_format::stream::{self, Change, invalid};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -4,11 +4,11 @@
 //! is skipped only if its inode and change time are the same, and that time was already old when the file was read.
 
 use crate::handle::{Handle, at};
-use crate::limits::Tally;
-use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType};
 use crate::walk::{Step, Walk};
 use nix::unistd::{Whence, lseek};
 use prost::Message as _;
+use skiff_tree_format::limits::Tally;
+use skiff_tree_format::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, ZEROS};
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
@@ -19,8 +19,6 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
-
-pub static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// The index of one file or directory.
 #[derive(Default)]

@@ -4,8 +4,8 @@
 //! file system before a pass: any write after that leaves a new change time for the next pass to find.
 
 use crate::scan::{Indexed, scan};
-use crate::stream::{self, Change};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use skiff_tree_format::stream::{self, Change};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -130,7 +130,7 @@ fn back_up_and_restore(first: &Pass, target: &Path, change: &dyn Fn()) {
     archive::write(first, &Before(target.parent().unwrap(), change), &mut tar).unwrap();
 
     let mut stream = Vec::new();
-    pack(&mut stream, |packer| archive::read(&mut &tar[..], packer)).unwrap();
+    pack(&mut stream, |packer| skiff_tree_format::archive::read(&mut &tar[..], packer)).unwrap();
     unpack(&mut &stream[..], target, &|| Ok(())).unwrap();
 }
 

@@ -2,7 +2,7 @@
 //!
 //! On XFS and Btrfs a file is added by reflink, which takes no space. That needs aligned offsets.
 
-use crate::entry::Entry;
+use skiff_tree_format::entry::Entry;
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsRawFd as _;

@@ -1,8 +1,8 @@
 //! Copies of changing trees, compared with their originals by GNU tar.
 
-use crate::stream::{self, BLOCK_BYTES, Block, Change, FileType};
 use crate::{Pass, Pause, Receiver, Sender, pack, piped, unpack, usage};
 use skiff_test_support::{Random, TempDir, temp_dir};
+use skiff_tree_format::stream::{self, BLOCK_BYTES, Block, Change, FileType};
 use std::cell::RefCell;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -277,7 +277,8 @@ fn an_archive_has_the_tree_of_the_pause() {
         let mut tar = Vec::new();
         assert!(crate::archive::write(&first, &busy, &mut tar).unwrap());
 
-        let send = |output: &mut dyn io::Write| pack(output, |packer| crate::archive::read(&mut &tar[..], packer));
+        let send =
+            |output: &mut dyn io::Write| pack(output, |packer| skiff_tree_format::archive::read(&mut &tar[..], packer));
         piped(send, |input| unpack(input, &copy.target, &|| Ok(()))).unwrap();
         assert!(archive(&copy.target) == *busy.paused.borrow(), "seed {seed}");
     }

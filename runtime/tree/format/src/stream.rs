@@ -7,6 +7,7 @@ use std::io::{self, Read, Write};
 
 /// The unit in which files are compared and sent.
 pub const BLOCK_BYTES: usize = 256 << 10;
+pub static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 const RECORD_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,9 +1,7 @@
 //! The description of one file: all that a backup keeps, except its content.
 
-use crate::handle::Handle;
+use crate::mode;
 use crate::stream::{BLOCK_BYTES, Xattr};
-use nix::sys::stat::FileStat;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -55,30 +53,14 @@ impl From<SystemTime> for Time {
     }
 }
 
-impl From<FileStat> for Stat {
-    fn from(stat: FileStat) -> Stat {
-        Stat {
-            mode: stat.st_mode,
-            uid: stat.st_uid,
-            gid: stat.st_gid,
-            links: stat.st_nlink as _,
-            size: if stat.st_mode & libc::S_IFMT == libc::S_IFREG { stat.st_size as u64 } else { 0 },
-            file_system: stat.st_dev,
-            inode: stat.st_ino,
-            mtime: Time { seconds: stat.st_mtime, nanoseconds: stat.st_mtime_nsec },
-            ctime: Time { seconds: stat.st_ctime, nanoseconds: stat.st_ctime_nsec },
-        }
-    }
-}
-
 impl Stat {
     /// The `S_IFMT` bits of the mode.
     pub fn format(&self) -> u32 {
-        self.mode & libc::S_IFMT
+        self.mode & mode::S_IFMT
     }
 
     pub fn is_dir(&self) -> bool {
-        self.format() == libc::S_IFDIR
+        self.format() == mode::S_IFDIR
     }
 
     pub fn has_hard_links(&self) -> bool {
@@ -89,17 +71,6 @@ impl Stat {
 impl Entry {
     pub fn new(path: &Path, stat: Stat, extra: Extra) -> Entry {
         Entry { path: path.into(), stat, extra: (extra != Extra::default()).then(|| Box::new(extra)) }
-    }
-
-    pub(crate) fn read(
-        file: &Handle,
-        path: &Path,
-        stat: FileStat,
-        extents: Option<Vec<Range<u64>>>,
-    ) -> io::Result<Entry> {
-        let is_link = stat.st_mode & libc::S_IFMT == libc::S_IFLNK;
-        let link_target = if is_link { file.link_target()?.into() } else { PathBuf::new() };
-        Ok(Entry::new(path, stat.into(), Extra { link_target, device: stat.st_rdev, xattrs: file.xattrs()?, extents }))
     }
 
     pub fn extra(&self) -> Extra {
@@ -123,7 +94,7 @@ impl Entry {
     }
 
     /// The first block of the content from an offset of the file on.
-    pub(crate) fn block_from(&self, offset: u64) -> Option<Range<u64>> {
+    pub fn block_from(&self, offset: u64) -> Option<Range<u64>> {
         let start = match self.packed() {
             Some(extents) => extents.get(extents.partition_point(|extent| extent.end <= offset))?.start.max(offset),
             None => offset,
@@ -132,12 +103,12 @@ impl Entry {
     }
 
     /// The range of the file for each block of the content.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = Range<u64>> {
+    pub fn blocks(&self) -> impl Iterator<Item = Range<u64>> {
         std::iter::successors(self.block_from(0), |block| self.block_from(block.end))
     }
 
     /// The size of the parts that a file's owner can enlarge without taking much space.
-    pub(crate) fn metadata_bytes(&self) -> usize {
+    pub fn metadata_bytes(&self) -> usize {
         let extra = self.extra.as_ref().map_or(0, |extra| {
             let xattrs = extra.xattrs.iter().map(|xattr| size_of::<Xattr>() + xattr.name.len() + xattr.value.len());
             extra.link_target.as_os_str().len() + xattrs.sum::<usize>()

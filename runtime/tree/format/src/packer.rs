@@ -1,12 +1,8 @@
-//! Sends a whole tree that is not on a disk, such as one in a backup, and builds it at the other end.
+//! Sends a whole tree that is not on a disk, such as one in a backup.
 
-use crate::apply::apply_all;
 use crate::entry::Entry;
-use crate::handle::Handle;
-use crate::scan::ZEROS;
-use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType};
+use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, ZEROS};
 use std::collections::HashMap;
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
@@ -23,11 +19,11 @@ pub struct Packer<'a> {
 }
 
 impl<'a> Packer<'a> {
-    pub(crate) fn new(output: &'a mut dyn Write) -> Packer<'a> {
+    pub fn new(output: &'a mut dyn Write) -> Packer<'a> {
         Packer { output, first_links: HashMap::new() }
     }
 
-    pub(crate) fn send(&mut self, path: &Path, change: Change) -> io::Result<()> {
+    pub fn send(&mut self, path: &Path, change: Change) -> io::Result<()> {
         stream::write(self.output, path.as_os_str().as_bytes(), change)
     }
 
@@ -88,16 +84,6 @@ pub fn pack(output: &mut dyn Write, describe: impl FnOnce(&mut Packer) -> io::Re
 
     let ended = stream::write(output, b"", end).and_then(|()| output.flush());
     described.and(ended)
-}
-
-/// Builds and syncs the tree of a stream from [`pack`] at the new path `root`. `check` runs every few megabytes.
-pub fn unpack(input: &mut dyn Read, root: &Path, check: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-    // A sync reports the write errors since its descriptor was opened.
-    let parent = File::open(root.parent().unwrap_or(root))?;
-    apply_all(root, input, check)?;
-
-    Handle::open_dir(root)?;
-    Ok(nix::unistd::syncfs(parent)?)
 }
 
 /// Runs `produce` on another thread, and passes its output to `consume`. Returns the error that came first.
