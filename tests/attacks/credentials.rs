@@ -3,7 +3,7 @@
 use crate::local::{Local, text_of};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
-use skiff_client::{Api, ApiError};
+use skiff_client::Api;
 use skiff_identity::CertPair;
 use skiff_json::{Value, json};
 
@@ -44,11 +44,11 @@ pub fn stolen(local: &Local, node: &str) -> anyhow::Result<CertPair> {
 }
 
 /// Checks that the request was rejected with this status code.
-pub fn ensure_rejected(what: &str, response: anyhow::Result<Value>, code: u16) -> anyhow::Result<()> {
+pub fn ensure_rejected(what: &str, response: skiff_client::Result<Value>, code: u16) -> anyhow::Result<()> {
     match response {
         Ok(response) => anyhow::bail!("{what}: it was not refused, and answered {response}"),
         Err(error) => {
-            let said = error.downcast_ref::<ApiError>().with_context(|| format!("{what}: {error:#}"))?;
+            let said = error.status().with_context(|| format!("{what}: {error:#}"))?;
             ensure!(said.code == code, "{what}: expected {code}: {said}");
             Ok(())
         }
@@ -101,5 +101,6 @@ pub async fn token(api: &Api, account: &str, spec: Value) -> anyhow::Result<Stri
 pub async fn secret(admin: &Api, name: &str, value: &str) -> anyhow::Result<()> {
     let object =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"value": value}});
-    admin.post("/api/v1/namespaces/default/secrets", &object).await.map(drop)
+    admin.post("/api/v1/namespaces/default/secrets", &object).await?;
+    Ok(())
 }

@@ -9,6 +9,8 @@ mod container;
 mod credentials;
 mod images;
 mod impersonation;
+#[path = "../scenarios/json.rs"]
+mod json;
 mod local_user;
 mod node;
 mod objects;

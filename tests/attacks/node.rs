@@ -2,12 +2,12 @@
 //! nothing more.
 
 use crate::credentials::{ensure_rejected, secret, stolen, with_node};
+use crate::json::is_ready;
 use crate::local::{Local, block_on, text_of, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use skiff_client::{Api, grpc};
 use skiff_json::{Value, json};
-use skiff_operations::objects::is_ready;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
@@ -303,6 +303,6 @@ pub fn removed(local: &Local) -> anyhow::Result<()> {
         .await?;
         cluster.host.restart("a1")?;
         until("it is Ready again", || async { Ok(is_ready(&admin.get("/api/v1/nodes/a1").await?)) }).await?;
-        thief.get("/api/v1/nodes/a1").await.map(drop)
+        Ok(thief.get("/api/v1/nodes/a1").await.map(drop)?)
     })
 }

@@ -1,11 +1,11 @@
 //! Security tests with malicious API objects created by authorized users.
 
 use crate::credentials::{secret, token};
+use crate::json::is_ready;
 use crate::local::{Local, block_on, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
-use skiff_operations::objects::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -53,7 +53,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
                 format!("{}?timeoutSeconds={number}", pods::PODS),
             ] {
                 if let Err(error) = api.get(&query).await {
-                    let code = error.downcast_ref::<skiff_client::ApiError>().map_or(0, |said| said.code);
+                    let code = error.status().map_or(0, |said| said.code);
                     ensure!((400..500).contains(&code) || code == 504, "{query}: {error:#}");
                 }
             }
@@ -102,7 +102,8 @@ pub fn unknown_owners(local: &Local) -> anyhow::Result<()> {
         })
         .await?;
         api.get(&format!("{MAPS}/of-unknown")).await?;
-        api.delete(&format!("{MAPS}/of-unknown"), &json!({})).await.map(drop)
+        api.delete(&format!("{MAPS}/of-unknown"), &json!({})).await?;
+        Ok(())
     })
 }
 

@@ -100,6 +100,7 @@ pub fn removed() -> anyhow::Result<()> {
         })
         .await?;
         // The other servers continue to work.
-        cluster.api.get("/api/v1/nodes").await.map(drop)
+        cluster.api.get("/api/v1/nodes").await?;
+        Ok(())
     })
 }

@@ -68,7 +68,7 @@ pub fn creating(local: &Local) -> anyhow::Result<()> {
         ensure_rejected("an apply of a missing object", applied(api.clone()).await, 403)?;
         admin.post("/api/v1/namespaces/default/configmaps", &map).await?;
         api.put(path, &map).await?;
-        applied(api).await.map(drop)
+        Ok(applied(api).await.map(drop)?)
     })
 }
 

@@ -85,22 +85,23 @@ pub fn writes(local: &Local) -> anyhow::Result<()> {
     block_on(async {
         let object = |data: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "twice"}, "data": {"of": data}});
         let first = api.post(CONFIG_MAPS, &object("first")).await?;
-        let exists = format!("{:#}", api.post(CONFIG_MAPS, &object("second")).await.err().unwrap_or_else(not_rejected));
+        let exists =
+            format!("{:#}", api.post(CONFIG_MAPS, &object("second")).await.err().map_or_else(not_rejected, Into::into));
         ensure!(exists.contains("AlreadyExists") && exists.contains("\"twice\""), "{exists}");
         let path = format!("{CONFIG_MAPS}/twice");
         let mut update = first.clone();
         update["data"]["of"] = "an update".into();
         api.put(&path, &update).await?;
         update["data"]["of"] = "a stale one".into();
-        let stale = format!("{:#}", api.put(&path, &update).await.err().unwrap_or_else(not_rejected));
+        let stale = format!("{:#}", api.put(&path, &update).await.err().map_or_else(not_rejected, Into::into));
         ensure!(stale.contains("Conflict") && stale.contains("twice") && stale.contains("modified"), "{stale}");
         let there = api.get(&path).await?;
         ensure!(there["data"]["of"] == "an update", "a rejected write changed the object: {there}");
         let precondition = json!({"preconditions": {"resourceVersion": first["metadata"]["resourceVersion"]}});
-        let stale = format!("{:#}", api.delete(&path, &precondition).await.err().unwrap_or_else(not_rejected));
+        let stale = format!("{:#}", api.delete(&path, &precondition).await.err().map_or_else(not_rejected, Into::into));
         ensure!(stale.contains("Conflict"), "{stale}");
         api.delete(&path, &json!({})).await?;
-        let gone = format!("{:#}", api.get(&path).await.err().unwrap_or_else(not_rejected));
+        let gone = format!("{:#}", api.get(&path).await.err().map_or_else(not_rejected, Into::into));
         ensure!(gone.contains("NotFound") && gone.contains("twice"), "{gone}");
         Ok(())
     })

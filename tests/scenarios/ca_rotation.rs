@@ -1,6 +1,7 @@
 //! Rotates the cluster CA under load. No client is locked out during the rotation, and nothing from the old CA is
 //! accepted afterwards.
 
+use crate::json::{is_ready, items};
 use crate::local::{Local, block_on, text, until, wait_until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
@@ -10,7 +11,6 @@ use skiff_identity::{Ca, CertPair, ReloadableCert, SERVER_NAME, Subject};
 use skiff_json::{Value, json};
 use skiff_local::NodeSpec;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_operations::objects::{is_ready, items};
 use skiff_proto::{fleet, store as peers};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ impl BackgroundClient {
         let task = std::thread::spawn(move || {
             let (mut answered, mut failed) = (0, Vec::new());
             while !until.load(Ordering::Acquire) {
-                let asked = block_on(async { admin(&dir, "s1", &server, "asking")?.get("/api/v1/nodes").await });
+                let asked = block_on(async { Ok(admin(&dir, "s1", &server, "asking")?.get("/api/v1/nodes").await?) });
                 match asked {
                     Ok(_) => answered += 1,
                     Err(e) => failed.push(format!("{e:#}")),
@@ -263,7 +263,7 @@ fn after(local: &Local, (old, new): (&Ca, &Ca), before: &Path, old_token: &str) 
     config["clusters"][0]["cluster"]["certificate-authority-data"] = encode(&mounted("ca.crt")?).into();
     config["users"][0]["user"] = json!({"token": mounted("token")?});
     let pod = Api::from_kubeconfig(local.file("pod.kubeconfig", config.to_string())?.as_ref())?;
-    block_on(async { pod.get("/apis").await.map(drop) }).context("as the pod")?;
+    block_on(async { Ok(pod.get("/apis").await.map(drop)?) }).context("as the pod")?;
 
     // Restart everything with the original arguments, whose tokens name the old CA.
     for name in ["a1", "a2", "s3", "s2", "s1"] {

@@ -1,6 +1,7 @@
 //! Tests automatic renewal of the cluster's TLS certificates, with lifetimes of seconds. The cluster must keep working
 //! through several renewals.
 
+use crate::json::is_ready;
 use crate::local::{Local, block_on, text, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
@@ -8,7 +9,6 @@ use nix::sys::signal::Signal;
 use skiff_json::json;
 use skiff_local::Direction;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_operations::objects::is_ready;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,7 @@ pub fn renewal() -> anyhow::Result<()> {
         ensure!(now == term, "an election was held in the calm: term {term} became {now}");
         until("both nodes are Ready", || async {
             let nodes = cluster.api.get("/api/v1/nodes").await?;
-            Ok(skiff_operations::objects::items(&nodes).filter(|n| is_ready(n)).count() == 2)
+            Ok(crate::json::items(&nodes).filter(|n| is_ready(n)).count() == 2)
         })
         .await?;
         local.run(&["exec", "steady", "--", "true"])?;
@@ -100,5 +100,6 @@ fn config_map_path(name: &str) -> String {
 
 async fn create_config_map(cluster: &LocalCluster, name: &str) -> anyhow::Result<()> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-    cluster.api.post(CONFIG_MAPS, &object).await.map(drop)
+    cluster.api.post(CONFIG_MAPS, &object).await?;
+    Ok(())
 }

@@ -45,7 +45,8 @@ async fn plant(api: &skiff_client::Api, name: &str, text: &str) -> anyhow::Resul
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"key": format!("secret-{text}")}});
     api.post(SECRETS, &secret).await?;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"key": format!("config-{text}")}});
-    api.post("/api/v1/namespaces/default/configmaps", &map).await.map(drop)
+    api.post("/api/v1/namespaces/default/configmaps", &map).await?;
+    Ok(())
 }
 
 fn encoded(text: &str) -> String {
@@ -54,7 +55,7 @@ fn encoded(text: &str) -> String {
 
 fn report(local: &Local) -> anyhow::Result<Value> {
     let api = local.cluster()?.api;
-    block_on(async { api.get(SEALING).await })
+    block_on(async { Ok(api.get(SEALING).await?) })
 }
 
 /// With three servers, none stores plaintext. The key is rotated while one server is down, and after another has lost
@@ -130,7 +131,8 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
     ensure!(status.contains("objects in the clear: 0") && status.contains("everything is sealed"), "{status}");
     block_on(async {
         cluster.api.delete(&format!("{SECRETS}/sealed"), &json!({})).await?;
-        cluster.api.delete("/api/v1/namespaces/default/configmaps/sealed", &json!({})).await.map(drop)
+        cluster.api.delete("/api/v1/namespaces/default/configmaps/sealed", &json!({})).await?;
+        Ok(())
     })
 }
 

@@ -4,6 +4,7 @@
 //! Each pod writes its UID many times a second to a file that all nodes share. Once a successor has written, its
 //! predecessor must never write again.
 
+use crate::json::is_ready;
 use crate::local::{Local, block_on, text_of, until};
 use crate::{busybox, pods};
 use anyhow::{Context as _, ensure};
@@ -13,7 +14,6 @@ use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_operations::objects::is_ready;
 use skiff_types::fencing::FAILOVER;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,10 +1,10 @@
 //! Test fixture: a cluster on this machine that end-to-end tests drive through the CLI and the API.
 
 use crate::idle;
+use crate::json::{is_ready, items};
 use anyhow::{Context as _, ensure};
 use skiff_json::Value;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_operations::objects::{is_ready, items};
 use skiff_test_support::Wait;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};

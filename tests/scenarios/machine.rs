@@ -1,12 +1,12 @@
 //! Tests local clusters on one host: two running side by side, recovery after a reboot, and restart of a dead process.
 
+use crate::json::is_ready;
 use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skiff_json::json;
-use skiff_operations::objects::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -85,6 +85,7 @@ pub fn status_restarts(local: &Local) -> anyhow::Result<()> {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}});
         let made = cluster.api.post("/api/v1/namespaces/default/configmaps", &object).await?;
         ensure!(text_of(&made, "/metadata/name") == "after", "a write after the restart");
-        cluster.api.delete("/api/v1/namespaces/default/configmaps/after", &json!({})).await.map(drop)
+        cluster.api.delete("/api/v1/namespaces/default/configmaps/after", &json!({})).await?;
+        Ok(())
     })
 }

@@ -23,6 +23,7 @@ mod idle;
 mod images;
 mod ip_families;
 mod javascript_client;
+mod json;
 mod kube_client;
 mod kubectl;
 mod local;

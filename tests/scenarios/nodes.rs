@@ -1,6 +1,7 @@
 //! Tests nodes that crash, lose connectivity and return. Their pods keep running, and only what must be replaced is
 //! replaced.
 
+use crate::json::{is_ready, items};
 use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods::{self, PODS};
 use anyhow::{Context as _, ensure};
@@ -8,7 +9,6 @@ use nix::sys::signal::Signal;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
-use skiff_operations::objects::{is_ready, items};
 use std::time::Duration;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";

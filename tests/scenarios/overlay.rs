@@ -166,7 +166,7 @@ fn one_plugin(site: &Fixture<'_>) -> anyhow::Result<()> {
     )?;
     wait_until("no way is ours", || Ok(!site.sh("a3", "ip route")?.contains("10.42.")))?;
     site.until("nodes/a1", |node| {
-        skiff_operations::objects::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
+        crate::json::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
     })
     .map(drop)
 }
@@ -183,9 +183,8 @@ impl Fixture<'_> {
     }
 
     fn patch(&self, path: &str, patch: Value) -> anyhow::Result<()> {
-        self.runtime
-            .block_on(self.api.patch(&format!("/api/v1/{path}"), "application/merge-patch+json", &patch))
-            .map(drop)
+        self.runtime.block_on(self.api.patch(&format!("/api/v1/{path}"), "application/merge-patch+json", &patch))?;
+        Ok(())
     }
 
     fn apply(&self, object: Value) -> anyhow::Result<()> {

@@ -1,9 +1,9 @@
 //! Test utilities that build pods, Deployments and Services, and find their processes.
 
+use crate::json::is_ready;
 use crate::local::{text_of, until};
 use skiff_client::Api;
 use skiff_json::{Value, json};
-use skiff_operations::objects::is_ready;
 
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -66,7 +66,7 @@ pub async fn start(api: &Api, pod: &Value) -> anyhow::Result<()> {
 /// The pods labelled `app=NAME`.
 pub async fn labelled(api: &Api, name: &str) -> anyhow::Result<Vec<Value>> {
     let list = api.get(&format!("{PODS}?labelSelector=app%3D{name}")).await?;
-    Ok(skiff_operations::objects::items(&list).cloned().collect())
+    Ok(crate::json::items(&list).cloned().collect())
 }
 
 /// Deletes objects, and waits until the pods labelled `app=NAME` are gone.

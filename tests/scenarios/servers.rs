@@ -1,12 +1,12 @@
 //! Tests the failure of one of three control plane servers. Writes continue, and no acknowledged write is lost.
 
+use crate::json::items;
 use crate::local::{Local, TIMEOUT, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use skiff_local::Direction;
 use skiff_machine::commands::demo::writer::Writer;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_operations::objects::items;
 use std::time::Instant;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -83,7 +83,7 @@ impl Command {
             Command::Dashboard(args) => Box::pin(dashboard::run(args)),
             Command::Cluster(options) => Box::pin(cluster::run(*options, machine)),
             Command::Backup(args) => Box::pin(backup::run(args, machine)),
-            Command::Compose(args) => Box::pin(compose::run(*args)),
+            Command::Compose(args) => Box::pin(compose::run(*args, machine)),
             Command::Version => {
                 outln!("skiff {}", skiff_base::version::version());
                 finished(Ok(()))

@@ -12,10 +12,9 @@
 extern crate skiff_console;
 
 pub mod cli;
-pub mod commands;
+mod commands;
 pub mod dashboard;
 pub mod help;
 pub mod kubectl_habits;
 pub mod machine;
-pub mod restore;
 pub mod workstation;

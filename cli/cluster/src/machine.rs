@@ -1,6 +1,5 @@
 //! What the cluster commands need from the machine on which they run. Only the full binary can provide most of it.
 
-use crate::restore::data_dir::DataDirRestore;
 use futures_util::future::LocalBoxFuture;
 use skiff_backup::DiskThreshold;
 use skiff_oci::Digest;
@@ -9,6 +8,7 @@ use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
 use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
+use skiff_restore::data_dir::DataDirRestore;
 use std::path::{Path, PathBuf};
 
 pub type Pending<'a, T> = LocalBoxFuture<'a, anyhow::Result<T>>;
@@ -32,6 +32,8 @@ pub trait LocalCluster {
 pub trait Machine {
     /// The name of its node, or else its host name.
     fn name(&self) -> anyhow::Result<String>;
+
+    fn can_build_images(&self) -> bool;
 
     fn service_flags(&self) -> ServiceFlags;
 

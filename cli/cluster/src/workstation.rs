@@ -2,7 +2,6 @@
 
 use crate::cli::{self, Command};
 use crate::machine::{LocalCluster, LocalStatus, Machine, Pending};
-use crate::restore::data_dir::DataDirRestore;
 use anyhow::{Context as _, anyhow};
 use clap::Subcommand as _;
 use skiff_backup::DiskThreshold;
@@ -13,6 +12,7 @@ use skiff_operations::doctor::report::DoctorReport;
 use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use skiff_operations::service::outline;
+use skiff_restore::data_dir::DataDirRestore;
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -72,6 +72,10 @@ struct Workstation;
 impl Machine for Workstation {
     fn name(&self) -> anyhow::Result<String> {
         Ok(nix::unistd::gethostname().context("reading the host name")?.to_string_lossy().to_lowercase())
+    }
+
+    fn can_build_images(&self) -> bool {
+        false
     }
 
     fn service_flags(&self) -> ServiceFlags {

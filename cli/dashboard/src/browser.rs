@@ -4,20 +4,23 @@ use nix::unistd::{Uid, User};
 use std::net::SocketAddr;
 use std::process::Stdio;
 
+const IS_MACOS: bool = cfg!(target_os = "macos");
+
 fn sudo_user() -> Option<User> {
     let uid = std::env::var("SUDO_UID").ok().filter(|_| Uid::current().is_root())?.parse().ok()?;
     User::from_uid(Uid::from_raw(uid)).ok()?
 }
 
-/// Opens `url` with `$BROWSER` or `xdg-open`. Under sudo, the browser runs as the user who called sudo.
+/// Opens `url` with `$BROWSER` or the system's default. Under sudo, the browser runs as the user who called sudo.
 pub fn open(url: &str) -> std::io::Result<()> {
     let env_value = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     // Without a display, xdg-open would start a text browser.
-    if ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| env_value(name).is_none()) {
+    if !IS_MACOS && ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| env_value(name).is_none()) {
         return Err(std::io::Error::other("this session has no display"));
     }
 
-    let mut command = tokio::process::Command::new(env_value("BROWSER").unwrap_or("xdg-open".into()));
+    let opener = if IS_MACOS { "open" } else { "xdg-open" };
+    let mut command = tokio::process::Command::new(env_value("BROWSER").unwrap_or(opener.into()));
     if let Some(user) = sudo_user() {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", user.dir);
         command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
@@ -30,9 +33,24 @@ pub fn open(url: &str) -> std::io::Result<()> {
 
 /// Whether the connection from `peer` to `port` belongs to this user, the user who called sudo, or root.
 pub fn is_own_connection(peer: SocketAddr, port: u16) -> bool {
+    if IS_MACOS {
+        return is_listed_by_lsof(peer, port);
+    }
+
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     socket_owner(&table, peer, port)
         .is_some_and(|uid| uid.is_root() || uid == Uid::current() || sudo_user().is_some_and(|user| user.uid == uid))
+}
+
+/// For a system without `/proc`. If `lsof` fails, the user can still open the printed link.
+fn is_listed_by_lsof(peer: SocketAddr, port: u16) -> bool {
+    let uid = sudo_user().map_or(Uid::current(), |user| user.uid);
+    let mut lsof = std::process::Command::new("/usr/sbin/lsof");
+    lsof.args(["-nP", "-Fn", "-a", &format!("-u{uid}"), &format!("-iTCP@{peer}"), "-sTCP:ESTABLISHED"]);
+
+    // The direction tells the browser's end from this process's own.
+    let expected = format!("n{peer}->127.0.0.1:{port}");
+    lsof.output().is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().any(|line| line == expected))
 }
 
 fn socket_owner(table: &str, peer: SocketAddr, port: u16) -> Option<Uid> {

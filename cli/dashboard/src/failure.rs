@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use skiff_client::ApiError;
+use skiff_client::Error;
 use skiff_json::{Value, json};
 
 /// A failed request. An error of the API server keeps its status code, and any other becomes 502.
@@ -25,9 +25,10 @@ impl Failure {
 impl<E: Into<anyhow::Error>> From<E> for Failure {
     fn from(error: E) -> Failure {
         let error = error.into();
-        let api = error.downcast_ref::<ApiError>();
-        let message = api.and_then(|api| api.status["message"].as_str());
-        Failure::new(api.map_or(502, |api| api.code), message.map_or_else(|| format!("{error:#}"), String::from))
+        match error.downcast_ref().and_then(Error::status) {
+            Some(status) if status.has_message => Failure::new(status.code, &status.message),
+            status => Failure::new(status.map_or(502, |status| status.code), format!("{error:#}")),
+        }
     }
 }
 

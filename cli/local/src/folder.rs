@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_base::mountinfo;
+use skiff_client::MergedKubeconfig;
 use skiff_runtime::data_format;
 use std::fs;
 use std::io;
@@ -60,16 +61,6 @@ pub struct Manifest {
     /// The kubeconfig files that have a context for this cluster while it runs.
     #[serde(default)]
     pub merged: Vec<MergedKubeconfig>,
-}
-
-/// A user's kubeconfig file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MergedKubeconfig {
-    pub path: PathBuf,
-    pub uid: u32,
-    pub gid: u32,
-    /// The context that was current before the cluster's.
-    pub previous_context: String,
 }
 
 /// A folder that holds a local cluster.

@@ -35,7 +35,7 @@ mod spec;
 mod supervisor;
 mod switch;
 
-pub use folder::{Folder, Manifest, MergedKubeconfig};
+pub use folder::{Folder, Manifest};
 pub use host::{Host, LocalConfig};
 pub use publish::PublishedPort;
 pub use spec::{Direction, NodeSpec, NodeStatus, Status};

@@ -25,7 +25,7 @@ pub fn checked_source(cluster: &KubeconfigArgs) -> anyhow::Result<ConfigSource> 
 }
 
 /// Provides the cluster's images as base images.
-pub struct ClusterImageSource(ProgressArgs, ConfigSource);
+pub struct ClusterImageSource(pub ProgressArgs, pub ConfigSource);
 
 impl ImageSource for ClusterImageSource {
     async fn fetch(&self, store: &ImageStore, name: &str) -> bool {

@@ -11,6 +11,7 @@ use skiff_identity::{Ca, Role, Subject, Token};
 use skiff_images::registries::PullArgs;
 use skiff_local::{Folder, Host, LocalConfig, NodeSpec, plan};
 use skiff_operations::polling::Poller;
+use skiff_operations::service::overlay::Overlay;
 use skiff_server::ServerFiles;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -176,7 +177,7 @@ impl LocalCluster {
             return Ok(());
         }
 
-        self.wait_for(async || self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)).await?;
+        self.wait_for(async || Ok(self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)?)).await?;
         let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_TTL));
         let adds_server = needing_tokens.iter().any(|name| plan::is_server(name));
         let server = if adds_server { create(Role::Server).await? } else { tokens.server };
@@ -324,11 +325,11 @@ fn stored_subnet<T: std::str::FromStr>(dir: &Path) -> Option<T> {
 
 /// Reads the stored overlay mode, so that an encrypted cluster never restarts unencrypted.
 pub fn overlay_in(dir: &Path) -> String {
-    std::fs::read_to_string(dir.join("overlay")).unwrap_or_else(|_| "auto".into())
+    std::fs::read_to_string(dir.join("overlay")).unwrap_or_else(|_| Overlay::Auto.as_str().into())
 }
 
-pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
-    std::fs::write(dir.join("overlay"), overlay).with_context(|| format!("writing to {}", dir.display()))
+pub fn store_overlay(dir: &Path, overlay: Overlay) -> anyhow::Result<()> {
+    std::fs::write(dir.join("overlay"), overlay.as_str()).with_context(|| format!("writing to {}", dir.display()))
 }
 
 /// A local cluster ignores the configuration file of a real server or agent on the same machine.

@@ -6,13 +6,13 @@ use crate::service::{self, bundle, data_location, settings};
 use crate::{machine_name, preflight, restore, status};
 use skiff_backup::DiskThreshold;
 use skiff_cluster::machine::{self, LocalStatus, Machine, Pending};
-use skiff_cluster::restore::data_dir::DataDirRestore;
 use skiff_oci::Digest;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
 use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
+use skiff_restore::data_dir::DataDirRestore;
 use std::path::{Path, PathBuf};
 
 pub struct ThisMachine;
@@ -20,6 +20,10 @@ pub struct ThisMachine;
 impl Machine for ThisMachine {
     fn name(&self) -> anyhow::Result<String> {
         machine_name::resolve(&data_location::or_installed(None), None, true)
+    }
+
+    fn can_build_images(&self) -> bool {
+        true
     }
 
     fn service_flags(&self) -> ServiceFlags {

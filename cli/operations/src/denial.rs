@@ -3,7 +3,7 @@
 //! Kubernetes gives all of them the code 403 and the reason `Forbidden`. Its messages have fixed forms, which clients
 //! rely on and Skiff's server keeps, and only this file reads them.
 
-use skiff_client::ApiError;
+use skiff_client::{Error, Status};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Denial {
@@ -17,9 +17,9 @@ pub enum Denial {
 
 impl Denial {
     /// `None` for any other error.
-    pub fn of(error: &anyhow::Error) -> Option<Denial> {
-        let error = error.downcast_ref::<ApiError>().filter(|error| error.code == 403)?;
-        let cause = cause(error);
+    pub fn of(error: &Error) -> Option<Denial> {
+        let Error::Forbidden(status) = error else { return None };
+        let cause = cause(status);
 
         Some(match cause {
             _ if cause.starts_with("User \"") => Denial::Unauthorized,
@@ -31,14 +31,14 @@ impl Denial {
 }
 
 /// The name of the ValidatingAdmissionPolicy that rejected a write. The policy chooses the status code.
-pub fn rejecting_policy(error: &anyhow::Error) -> Option<&str> {
-    let quoted = cause(error.downcast_ref()?).strip_prefix("ValidatingAdmissionPolicy '")?;
+pub fn rejecting_policy(error: &Error) -> Option<&str> {
+    let quoted = cause(error.status()?).strip_prefix("ValidatingAdmissionPolicy '")?;
     quoted.split_once('\'').map(|(name, _)| name)
 }
 
 /// The message without the object that it is about.
-fn cause(error: &ApiError) -> &str {
-    let message = error.status["message"].as_str().unwrap_or_default();
+fn cause(status: &Status) -> &str {
+    let message = status.message.as_str();
     message.split_once("forbidden: ").map_or(message, |(_, cause)| cause)
 }
 
@@ -55,7 +55,7 @@ mod tests {
             ("exceeded quota: ValidatingAdmissionPolicy 'a.b'", None),
         ] {
             let status = json!({"message": Status::forbidden("apps", "deployments", "web", cause).message});
-            let error = anyhow::Error::new(ApiError { code: 422, status }).context("creating a Deployment");
+            let error = Error::from(skiff_client::Status::new(422, &status));
             assert_eq!(rejecting_policy(&error), expected, "{cause}");
         }
     }
@@ -69,9 +69,9 @@ mod tests {
             ("web", "violates PodSecurity: the annotation \"exceeded quota: \"", Denial::Other),
         ] {
             let status = json!({"message": Status::forbidden("", "pods", name, cause).message});
-            let error = anyhow::Error::new(ApiError { code: 403, status: status.clone() }).context("creating a pod");
+            let error = Error::from(skiff_client::Status::new(403, &status));
             assert_eq!(Denial::of(&error), Some(expected), "{cause}");
-            assert_eq!(Denial::of(&ApiError { code: 422, status }.into()), None);
+            assert_eq!(Denial::of(&skiff_client::Status::new(422, &status).into()), None);
         }
     }
 }

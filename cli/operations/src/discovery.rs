@@ -2,7 +2,7 @@
 
 use crate::connection::encode;
 use anyhow::{anyhow, bail};
-use skiff_client::Api;
+use skiff_client::{Api, Collection};
 use skiff_json::Value;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -32,14 +32,15 @@ impl Resource {
         if self.group.is_empty() { kind } else { format!("{kind}.{}", self.group) }
     }
 
-    /// The path of the collection (`name` empty) or of an object; `namespace` None for all namespaces.
+    /// `namespace` is `None` for all namespaces.
+    pub fn objects(&self, api: &Api, namespace: Option<&str>) -> Collection<Value> {
+        api.collection_at(self.path(namespace, ""))
+    }
+
+    /// The path of the collection (`name` empty) or of an object.
     pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
-        let root = if self.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", self.group) };
-        let mut path = format!("{root}/{}", self.version);
-        if let (true, Some(namespace)) = (self.namespaced, namespace) {
-            path = format!("{path}/namespaces/{}", encode(namespace));
-        }
-        path = format!("{path}/{}", self.plural);
+        let namespace = if self.namespaced { namespace.unwrap_or_default() } else { "" };
+        let path = skiff_client::path::collection(&self.api_version(), &self.plural, namespace);
         if name.is_empty() { path } else { format!("{path}/{}", encode(name)) }
     }
 }

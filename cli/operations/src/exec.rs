@@ -9,7 +9,6 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use skiff_client::Api;
 use skiff_console::terminal::{RawMode, size};
 use skiff_json::{Value, json};
-use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};

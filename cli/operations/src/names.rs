@@ -1,9 +1,9 @@
 //! Parses resource arguments such as `pods`, `pod web-1`, `pod/web-1 svc/web` and `pods,services`.
 
-use crate::connection::{encode, query};
 use crate::discovery::{Discovery, Resource};
 use anyhow::{Context as _, bail};
-use skiff_client::Api;
+use skiff_client::kinds::{Pod, PodExt as _, PodPhase, ResourceExt as _};
+use skiff_client::{Api, Selector};
 use skiff_json::Value;
 
 /// A resource, and an object name unless the entire collection is selected.
@@ -53,21 +53,19 @@ pub async fn pod(api: &Api, argument: &str) -> anyhow::Result<String> {
     if resource.kind == "Pod" {
         return Ok(name.to_owned());
     }
-    let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
-    let pod = best_pod(api, argument, &object).await?.unwrap_or_default();
-    Ok(pod["metadata"]["name"].as_str().with_context(|| format!("{argument} has no pods"))?.to_owned())
+    let object = resource.objects(api, Some(&api.namespace)).get(name).await?;
+    let pods = api.namespaced::<Pod>(&api.namespace).list(&pod_selector(argument, &object)?).await?;
+    Ok(best_pod(&pods).with_context(|| format!("{argument} has no pods"))?.name().to_owned())
 }
 
-/// Selects a pod of the workload or Service `owner`, preferring one that runs, is not terminating, and is Ready.
-pub async fn best_pod(api: &Api, owner: &str, object: &Value) -> anyhow::Result<Option<Value>> {
-    let selector = selector_of(object).with_context(|| format!("{owner} selects no pods"))?;
-    let query = query(&[("labelSelector", &selector)]);
-    let list = api.get(&format!("/api/v1/namespaces/{}/pods{query}", encode(&api.namespace))).await?;
-    let rank = |pod: &&Value| {
-        let is_ready = crate::objects::is_ready(pod);
-        (pod["status"]["phase"] != "Running", !pod["metadata"]["deletionTimestamp"].is_null(), !is_ready)
-    };
-    Ok(list["items"].as_array().into_iter().flatten().min_by_key(rank).cloned())
+/// Selects the pods of the workload or Service that the user called `owner`.
+pub fn pod_selector(owner: &str, object: &Value) -> anyhow::Result<Selector> {
+    selector_of(object).map(Selector::labels).with_context(|| format!("{owner} selects no pods"))
+}
+
+/// Prefers a pod that runs, is not terminating, and is Ready.
+pub fn best_pod(pods: &[Pod]) -> Option<&Pod> {
+    pods.iter().min_by_key(|pod| (pod.phase() != PodPhase::Running, pod.is_being_deleted(), !pod.is_ready()))
 }
 
 /// The label selector of a workload or Service, as a query.

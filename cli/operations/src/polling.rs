@@ -65,13 +65,9 @@ impl Poller {
     }
 
     /// Repeats a request for as long as it fails with a transient error.
-    pub async fn retry<T, F>(
-        self,
-        request: impl FnMut() -> F,
-        is_transient: impl Fn(&anyhow::Error) -> bool,
-    ) -> anyhow::Result<T>
+    pub async fn retry<T, E, F>(self, request: impl FnMut() -> F, is_transient: impl Fn(&E) -> bool) -> Result<T, E>
     where
-        F: Future<Output = anyhow::Result<T>>,
+        F: Future<Output = Result<T, E>>,
     {
         self.repeat(request, |result| !result.as_ref().is_err_and(&is_transient)).await
     }

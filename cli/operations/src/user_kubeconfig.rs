@@ -1,7 +1,7 @@
 //! Adds a cluster's context to a user's `~/.kube/config`, and removes it again.
 
 use anyhow::{Context as _, ensure};
-use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
+use nix::unistd::{Gid, Uid, User};
 use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_client::MergedKubeconfig;
 use skiff_json::{Value, json};
@@ -143,13 +143,26 @@ pub fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) ->
 /// cannot direct root's write elsewhere.
 fn as_owner<T: Send>(file: &MergedKubeconfig, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
     let work = || {
-        setfsgid(Gid::from_raw(file.gid));
-        setfsuid(Uid::from_raw(file.uid));
+        use_permissions_of(file)?;
         work()
     };
     let outcome = std::thread::scope(|scope| scope.spawn(work).join());
     let outcome = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     outcome.with_context(|| format!("cannot update {} as the user {}", file.path.display(), file.uid))
+}
+
+#[cfg(target_os = "linux")]
+fn use_permissions_of(file: &MergedKubeconfig) -> anyhow::Result<()> {
+    nix::unistd::setfsgid(file.gid.into());
+    nix::unistd::setfsuid(file.uid.into());
+    Ok(())
+}
+
+/// Only Linux can change the permissions of one thread.
+#[cfg(not(target_os = "linux"))]
+fn use_permissions_of(file: &MergedKubeconfig) -> anyhow::Result<()> {
+    anyhow::ensure!(Uid::effective().as_raw() == file.uid, "run this command without sudo");
+    Ok(())
 }
 
 #[cfg(test)]

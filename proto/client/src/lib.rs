@@ -10,7 +10,7 @@
 //! - A [`Watch`] waits until a condition holds.
 //! - [`Api::call_bytes`] and its siblings take a path, which [`path`] builds.
 //!
-//! ```ignore
+//! ```text
 //! use skiff_client::kinds::{Node, Pod, PodExt as _, ResourceExt as _};
 //!
 //! let nodes = api.all::<Node>().list(&Selector::ALL).await.if_permitted()?;

@@ -17,6 +17,11 @@ pub async fn response_bytes(response: Response<Incoming>) -> Result<Bytes> {
     Ok(check_response(response).await?.into_body().collect().await?.to_bytes())
 }
 
+/// Parses the body of a successful response. One that is not JSON becomes a string.
+pub async fn response_value(response: Response<Incoming>) -> Result<Value> {
+    Ok(json_or_text(&response_bytes(response).await?))
+}
+
 pub(crate) async fn response_error(response: Response<Incoming>) -> Error {
     let code = response.status().as_u16();
     match response.into_body().collect().await {

@@ -62,7 +62,7 @@ fn workload(kind: &str, name: &str) -> Value {
 
 async fn watch(api: &Api, app: &str, fields: &str) -> anyhow::Result<Incoming> {
     let path = format!("/api/v1/namespaces/default/pods?watch=true&labelSelector=app%3D{app}&fieldSelector={fields}");
-    api.stream(&path, "application/json").await
+    Ok(api.stream(&path, "application/json").await?)
 }
 
 /// Reads a watch until `missing` pods have entered its selection.

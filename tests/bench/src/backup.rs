@@ -68,7 +68,7 @@ async fn create(connection: &mut ApiConnection) -> anyhow::Result<()> {
     let data: String = (0..16).map(|_| random()).collect();
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": random()}, "data": {"key": data}});
-    connection.fetch("POST", CONFIG_MAPS, "application/json", object.to_string().into()).await
+    Ok(connection.fetch("POST", CONFIG_MAPS, "application/json", object.to_string().into()).await?)
 }
 
 async fn write_during(

@@ -3,12 +3,12 @@
 
 use super::cluster;
 use super::samples::{ResultTable, Samples};
+use crate::json::items;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use skiff_json::json;
 use skiff_machine::commands::demo::client::DemoClient;
 use skiff_machine::commands::demo::writer::Writer;
-use skiff_operations::objects::items;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -15,6 +15,8 @@ mod containers;
 mod definitions;
 mod fixture;
 mod idle;
+#[path = "../../scenarios/json.rs"]
+mod json;
 mod leader;
 mod node;
 mod pods;

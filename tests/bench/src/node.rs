@@ -3,12 +3,13 @@
 
 use super::cluster;
 use super::samples::{ResultTable, Samples};
+use crate::json::{is_ready, items};
 use nix::sys::signal::Signal;
+use skiff_client::kinds::PodExt as _;
 use skiff_json::json;
 use skiff_local::Direction;
 use skiff_machine::commands::demo::client::DemoClient;
 use skiff_machine::demo_image;
-use skiff_operations::objects::{is_ready, items};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -44,7 +45,7 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
         followed.add(lost.elapsed());
         let elsewhere = || async {
             let pods = world.ready_web().await?;
-            Ok(pods.iter().filter(|p| p["spec"]["nodeName"] != victim.as_str()).count() == REPLICAS)
+            Ok(pods.iter().filter(|p| p.node_name() != Some(&victim)).count() == REPLICAS)
         };
         world.until("replacements are Ready", TIMEOUT, elsewhere).await?;
         replaced.add(lost.elapsed());
@@ -54,7 +55,7 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
         let adopted = || async {
             let nodes = world.api.get("/api/v1/nodes").await?;
             let all = items(&nodes).filter(|n| is_ready(n)).count() == 3;
-            Ok(all && world.pods("app%3Dweb").await?.len() == REPLICAS)
+            Ok(all && world.pods("app=web").await?.len() == REPLICAS)
         };
         world.until("the node is back and the surplus pods are gone", TIMEOUT, adopted).await?;
         returned.add(back.elapsed());
@@ -70,7 +71,7 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
 async fn fullest(world: &DemoClient<'_>) -> anyhow::Result<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for pod in world.ready_web().await? {
-        *counts.entry(pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned()).or_default() += 1;
+        *counts.entry(pod.node_name().unwrap_or_default().to_owned()).or_default() += 1;
     }
     let fullest = counts.into_iter().max_by_key(|(_, count)| *count);
     fullest.map(|(node, _)| node).ok_or_else(|| anyhow::anyhow!("no pod of web is Ready"))

@@ -4,12 +4,12 @@
 use super::cluster;
 use super::containers::Meter;
 use super::samples::{ResultTable, Samples};
+use crate::json::is_ready;
 use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_machine::demo_image;
-use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";

@@ -4,11 +4,11 @@
 use super::cluster;
 use super::samples::ResultTable;
 use nix::sys::signal::Signal;
+use skiff_client::kinds::{PodExt as _, ResourceExt as _};
 use skiff_json::json;
 use skiff_machine::commands::demo::client::{DemoClient, now_ms};
 use skiff_machine::commands::demo::traffic::{CLIENTS, between};
 use skiff_machine::demo_image;
-use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -30,7 +30,7 @@ pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result
         .replace(r#""100""#, r#""1000", "--timeout-ms", "5000""#);
     world.apply(&clients).await?;
     for client in CLIENTS {
-        world.until("the client is running", TIMEOUT, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
+        world.until("the client is running", TIMEOUT, || async { Ok(world.pod(client).await?.is_ready()) }).await?;
     }
     let (from, begun, mut rounds) = (now_ms(), Instant::now(), 0);
     let traffic = loop {
@@ -63,8 +63,8 @@ async fn round(world: &DemoClient<'_>, number: usize) -> anyhow::Result<()> {
         })
         .await?;
     cordon(world, true).await?;
-    for pod in world.ready_web().await?.iter().filter(|pod| pod["spec"]["nodeName"] == DRAINED) {
-        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+    for pod in world.ready_web().await?.iter().filter(|pod| pod.node_name() == Some(DRAINED)) {
+        let name = pod.name();
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
         world.api.post(&format!("/api/v1/namespaces/default/pods/{name}/eviction"), &eviction).await?;
     }
@@ -76,19 +76,16 @@ async fn round(world: &DemoClient<'_>, number: usize) -> anyhow::Result<()> {
 
 async fn cordon(world: &DemoClient<'_>, is_closed: bool) -> anyhow::Result<()> {
     let patch = json!({"spec": {"unschedulable": is_closed}});
-    world.api.patch(&format!("/api/v1/nodes/{DRAINED}"), "application/merge-patch+json", &patch).await.map(drop)
+    world.api.patch(&format!("/api/v1/nodes/{DRAINED}"), "application/merge-patch+json", &patch).await?;
+    Ok(())
 }
 
 /// Waits until exactly `replicas` pods exist, all updated and available.
 async fn settled(world: &DemoClient<'_>, replicas: usize) -> anyhow::Result<()> {
     let done = || async {
-        let deployment = world.deployment().await?;
-        let status = &deployment["status"];
-        Ok(status["observedGeneration"] == deployment["metadata"]["generation"]
-            && status["updatedReplicas"] == replicas
-            && status["availableReplicas"] == replicas
+        Ok(world.is_rolled_out(replicas.try_into()?).await?
             && world.ready_web().await?.len() == replicas
-            && world.pods("app%3Dweb").await?.len() == replicas)
+            && world.pods("app=web").await?.len() == replicas)
     };
     world.until(&format!("{replicas} pods are available"), TIMEOUT, done).await.map(drop)
 }

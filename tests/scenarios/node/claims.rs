@@ -1,8 +1,9 @@
 //! Tests a DRA driver with two devices. Pods claim them, share them, wait for them, and release them while the agent is
 //! down.
 
+use super::request;
 use super::{NAME, Node};
-use crate::local::{block_on, text_of, wait_until};
+use crate::local::{text_of, wait_until};
 use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
@@ -130,7 +131,7 @@ fn objects(node: &Node) -> anyhow::Result<()> {
         ),
         ("resourceslices", "far", slice("far")["spec"].take()),
     ] {
-        block_on(node.cluster.api.post(&format!("{API}/{path}"), &json!({"metadata": {"name": name}, "spec": spec})))?;
+        request(node.cluster.api.post(&format!("{API}/{path}"), &json!({"metadata": {"name": name}, "spec": spec})))?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Tests a device plugin that offers a read-only device file as three devices, one of them unhealthy, across plugin and
 //! agent restarts.
 
+use super::request;
 use super::{NAME, NODE, Node};
 use crate::local::{block_on, wait_until};
 use crate::pods::PODS;
@@ -105,7 +106,7 @@ pub fn plugin(node: &Node) -> anyhow::Result<()> {
         })
     };
     let by_hand = json!({"status": {"capacity": {"example.com/dongle": "4"}}});
-    block_on(node.cluster.api.patch(&format!("{NODE}/status"), "application/merge-patch+json", &by_hand))?;
+    request(node.cluster.api.patch(&format!("{NODE}/status"), "application/merge-patch+json", &by_hand))?;
     wait_until("no plugin may speak for processors", || {
         Ok(block_on(register(node, "cpu")).is_err_and(|error| error.to_string().contains("DOMAIN/NAME")))
     })?;

@@ -107,17 +107,17 @@ impl Node {
     }
 
     fn create(&self, pod: &Value) -> anyhow::Result<()> {
-        block_on(self.cluster.api.post(PODS, pod)).map(drop)
+        request(self.cluster.api.post(PODS, pod)).map(drop)
     }
 
     fn delete(&self, path: &str) -> anyhow::Result<()> {
-        block_on(self.cluster.api.delete(path, &json!({}))).map(drop)
+        request(self.cluster.api.delete(path, &json!({}))).map(drop)
     }
 
     fn until(&self, path: &str, good: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
         let mut last = Value::Null;
         let waited = wait_until(&format!("{path} is as it should be"), || {
-            last = block_on(self.cluster.api.get(path))?;
+            last = request(self.cluster.api.get(path))?;
             Ok(good(&last))
         });
         waited.with_context(|| last.get("status").unwrap_or(&last).to_string())?;
@@ -137,4 +137,9 @@ impl Node {
         let has = || self.read(&format!("out/{file}"));
         wait_until(&format!("{file} holds {expect:?}"), || Ok(has() == expect)).with_context(has)
     }
+}
+
+/// Waits for the response to an API request.
+fn request(request: impl Future<Output = skiff_client::Result<Value>>) -> anyhow::Result<Value> {
+    block_on(async { Ok(request.await?) })
 }

@@ -1,12 +1,13 @@
 //! Tests RuntimeClass handlers, static pods and graceful node shutdown.
 
+use super::request;
 use super::{NAME, NODE, Node};
-use crate::local::{block_on, text_of, wait_until};
+use crate::json::is_ready;
+use crate::local::{text_of, wait_until};
 use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
 use skiff_json::{Value, json};
-use skiff_operations::objects::is_ready;
 
 const MIRROR: &str = "/api/v1/namespaces/default/pods/web-a2";
 
@@ -17,7 +18,7 @@ fn event(node: &Node, reason: &str, part: &str) -> anyhow::Result<()> {
 pub fn classes(node: &Node) -> anyhow::Result<()> {
     for (name, handler) in [("plain", "runc"), ("walled", "kata")] {
         let class = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": name}, "handler": handler});
-        block_on(node.cluster.api.post("/apis/node.k8s.io/v1/runtimeclasses", &class))?;
+        request(node.cluster.api.post("/apis/node.k8s.io/v1/runtimeclasses", &class))?;
         let mut pod = node.pod(name, "true");
         pod["spec"]["runtimeClassName"] = name.into();
         node.create(&pod)?;
@@ -80,5 +81,5 @@ pub fn shutdown(node: &Node) -> anyhow::Result<()> {
     node.wrote("life", "+1-1+2+o-o-2+2")?;
     std::fs::remove_file(node.path("manifests/web.yaml"))?;
     node.wrote("life", "+1-1+2+o-o-2+2-2")?;
-    wait_until("the mirror is gone", || Ok(!block_on(node.cluster.api.get(PODS))?.to_string().contains("web-a2")))
+    wait_until("the mirror is gone", || Ok(!request(node.cluster.api.get(PODS))?.to_string().contains("web-a2")))
 }

@@ -5,8 +5,9 @@
 //! The agent runs under a seccomp filter that notifies this binary of each sync (seccomp_unotify(2)). A sync that has
 //! not been tested yet is blocked forever.
 
+use super::request;
 use super::{NAME, NODE, Node, survival};
-use crate::local::{block_on, wait_until};
+use crate::local::wait_until;
 use anyhow::{Context as _, ensure};
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -137,7 +138,7 @@ pub(super) fn cut_at_each(node: &Node) -> anyhow::Result<()> {
     for cuts in 0.. {
         let next = || node.read(SEEN).lines().nth(cuts).map(String::from);
         let gets_on = || {
-            is_made = is_made || block_on(node.cluster.api.get(NODE)).is_ok() && node.create(&pod).is_ok();
+            is_made = is_made || request(node.cluster.api.get(NODE)).is_ok() && node.create(&pod).is_ok();
             Ok(next().is_some() || node.read("out/early") == "ran\n")
         };
         wait_until("the node gets further", gets_on).with_context(|| node.read(SEEN))?;

@@ -2,7 +2,7 @@
 //! its state survives a power cut, like real storage.
 
 use super::Node;
-use crate::local::block_on;
+use super::request;
 use skiff_csi::csi::identity_server::{Identity, IdentityServer};
 use skiff_csi::csi::node_server::{self, NodeServer};
 use skiff_csi::csi::*;
@@ -115,7 +115,7 @@ pub fn start(node: &Node) -> anyhow::Result<(Runtime, Arc<Driver>)> {
         ("/api/v1/persistentvolumes", CLAIM, volume),
         ("/api/v1/namespaces/default/persistentvolumeclaims", CLAIM, claim),
     ] {
-        block_on(node.cluster.api.post(path, &json!({"metadata": {"name": name}, "spec": spec})))?;
+        request(node.cluster.api.post(path, &json!({"metadata": {"name": name}, "spec": spec})))?;
     }
     let runtime = Runtime::new()?;
     let listener = runtime.block_on(async { tokio::net::UnixListener::bind(node.path("sockets/csi.sock")) })?;

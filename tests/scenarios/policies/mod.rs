@@ -5,13 +5,13 @@ mod oracle;
 mod world;
 
 use crate::busybox;
+use crate::json::is_ready;
 use crate::local::{Local, TIMEOUT, block_on, until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use oracle::Policy;
 use skiff_client::Api;
 use skiff_json::{Value, json};
-use skiff_operations::objects::is_ready;
 use std::time::{Duration, Instant};
 use world::World;
 

@@ -3,6 +3,7 @@
 
 use super::oracle::{Facts, Policy, passes};
 use crate::busybox;
+use crate::json::is_ready;
 use crate::local::{TIMEOUT, until};
 use crate::pods::marker;
 use anyhow::{Context as _, bail};
@@ -11,7 +12,6 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
 use skiff_client::Api;
 use skiff_json::json;
-use skiff_operations::objects::is_ready;
 use skiff_test_support::Wait;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -144,7 +144,7 @@ impl World {
         }
         until("the namespaces are gone", || async {
             let all = api.get("/api/v1/namespaces").await?;
-            let mut names = skiff_operations::objects::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
+            let mut names = crate::json::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
             Ok(!names.any(|name| NAMESPACES.contains(&name)))
         })
         .await

@@ -1,15 +1,15 @@
 //! `skiff delete`: deletes objects by name, label or file, and by default waits until they are gone.
 
-use anyhow::{Context as _, bail};
-use skiff_client::Api;
+use anyhow::{Context as _, bail, ensure};
+use skiff_client::{Api, Error, ResultExt as _, Selector};
 use skiff_console::print::print_text;
 use skiff_json::{Value, json};
-use skiff_operations::connection::{ClusterArgs, query};
+use skiff_operations::connection::ClusterArgs;
 use skiff_operations::discovery::{Discovery, Resource};
 use skiff_operations::documents;
-use skiff_operations::errors::{format_error, is_missing};
-use skiff_operations::lines::LineReader;
+use skiff_operations::errors::format_error;
 use skiff_operations::names::resolve;
+use skiff_types::meta;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -81,11 +81,18 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         let text = |field: &str| document.value["metadata"][field].as_str().unwrap_or_default().to_owned();
         let namespace =
             Some(text("namespace")).filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| api.namespace.clone());
+        // Without a name, the request would delete the whole collection.
+        ensure!(
+            !text("name").is_empty(),
+            "{}: metadata.name is not set; nothing was deleted",
+            document.location("metadata")
+        );
         targets.push(DeleteTarget { resource, namespace, name: text("name") });
     }
     if files.is_empty() {
         for (resource, name) in resolve(&discovery, &options.resources)? {
             match name {
+                Some(name) if name.is_empty() => bail!("resource name may not be empty; nothing was deleted"),
                 Some(name) => targets.push(DeleteTarget { resource, namespace: api.namespace.clone(), name }),
                 None => targets.extend(select_targets(&api, &options, resource).await?),
             }
@@ -106,13 +113,13 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                 print_text(&format!("{} {:?} {verb}{scope}\n", target.resource.qualified(), target.name))?;
                 deleted.push((target, uid));
             }
-            Err(error) if is_missing(&error) => {
+            Err(error @ Error::NotFound(_)) => {
                 if !options.ignore_not_found {
-                    eprintln!("{}", format_error(&error));
+                    eprintln!("{}", format_error(&error.into()));
                     has_missing = true;
                 }
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
     }
 
@@ -139,19 +146,14 @@ async fn select_targets<'d>(
         bail!("specify which {}: names, -l SELECTOR, or --all", resource.plural);
     }
 
-    let path = format!("{}{}", resource.path(Some(&api.namespace), ""), query(&[("labelSelector", &options.selector)]));
-    let list = api.get(&path).await?;
-    let items = list["items"].as_array().into_iter().flatten();
-    let target = |item: &Value| DeleteTarget {
-        resource,
-        namespace: api.namespace.clone(),
-        name: item["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-    };
-    Ok(items.map(target).collect())
+    let items = resource.objects(api, Some(&api.namespace)).list(&Selector::labels(&options.selector)).await?;
+    let target =
+        |item: &Value| DeleteTarget { resource, namespace: api.namespace.clone(), name: meta::name(item).to_owned() };
+    Ok(items.iter().map(target).collect())
 }
 
 /// Deletes an object and returns its UID.
-async fn delete(api: &Api, options: &Options, target: &DeleteTarget<'_>) -> anyhow::Result<String> {
+async fn delete(api: &Api, options: &Options, target: &DeleteTarget<'_>) -> Result<String, Error> {
     let policy = match options.cascade.as_str() {
         "foreground" => "Foreground",
         "orphan" => "Orphan",
@@ -171,27 +173,7 @@ async fn delete(api: &Api, options: &Options, target: &DeleteTarget<'_>) -> anyh
 
 /// Watches the name until the object with this UID is gone.
 async fn wait_until_gone(api: &Api, target: &DeleteTarget<'_>, uid: &str) -> anyhow::Result<()> {
-    let path = target.resource.path(Some(&target.namespace), &target.name);
-    let collection = target.resource.path(Some(&target.namespace), "");
-    loop {
-        let object = match api.get(&path).await {
-            Err(error) if is_missing(&error) => return Ok(()),
-            object => object?,
-        };
-        if object["metadata"]["uid"] != uid {
-            return Ok(());
-        }
-
-        let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-        let fields = format!("metadata.name={}", target.name);
-        let pairs = [("watch", "true"), ("fieldSelector", fields.as_str()), ("resourceVersion", version)];
-        let mut lines =
-            LineReader::new(api.stream(&format!("{collection}{}", query(&pairs)), "application/json").await?);
-        while let Some(line) = lines.next().await? {
-            let event: Value = skiff_json::from_slice(&line).unwrap_or_default();
-            if event["type"] == "DELETED" || event["type"] == "ERROR" {
-                break;
-            }
-        }
-    }
+    let mut watch = target.resource.objects(api, Some(&target.namespace)).watch_one(&target.name);
+    while watch.changed().await.if_found()?.unwrap_or_default().iter().any(|object| meta::uid(object) == uid) {}
+    Ok(())
 }

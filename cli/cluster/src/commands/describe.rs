@@ -3,14 +3,16 @@
 //! Common kinds have a dedicated layout; other kinds print their fields generically.
 
 use anyhow::bail;
-use skiff_client::Api;
+use skiff_client::kinds::{EndpointSlice, Event, Pod};
+use skiff_client::{Api, Error, Selector};
 use skiff_console::print::print_text;
 use skiff_json::Value;
-use skiff_operations::connection::{ClusterArgs, query};
+use skiff_operations::connection::ClusterArgs;
 use skiff_operations::describe::page::Page;
 use skiff_operations::describe::pages;
 use skiff_operations::discovery::{Discovery, Resource};
 use skiff_operations::names::resolve;
+use skiff_types::meta;
 use std::process::ExitCode;
 
 /// Show details and events of objects
@@ -40,15 +42,13 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
 
         let namespace = Some(api.namespace.as_str()).filter(|_| !options.all_namespaces);
-        let path = resource.path(namespace, name.as_deref().unwrap_or_default());
-        if name.is_some() {
-            texts.push(text(&api, resource, &api.get(&path).await?).await?);
-            continue;
-        }
-
-        let list = api.get(&format!("{path}{}", query(&[("labelSelector", &options.selector)]))).await?;
-        for item in list["items"].as_array().into_iter().flatten() {
-            texts.push(text(&api, resource, item).await?);
+        let objects = resource.objects(&api, namespace);
+        let selected = match name {
+            Some(name) => vec![objects.get(&name).await?],
+            None => objects.list(&Selector::labels(&options.selector)).await?,
+        };
+        for object in &selected {
+            texts.push(text(&api, resource, object).await?);
         }
     }
 
@@ -75,40 +75,28 @@ async fn text(api: &Api, resource: &Resource, object: &Value) -> anyhow::Result<
     Ok(page.text())
 }
 
-fn items(mut list: Value) -> Vec<Value> {
-    list["items"].as_array_mut().map(std::mem::take).unwrap_or_default()
+async fn pods_on_node(api: &Api, node: &Value) -> Result<Vec<Pod>, Error> {
+    api.all().list(&Selector::fields(format!("spec.nodeName={}", meta::name(node)))).await
 }
 
-async fn pods_on_node(api: &Api, node: &Value) -> anyhow::Result<Vec<Value>> {
-    let fields = format!("spec.nodeName={}", node["metadata"]["name"].as_str().unwrap_or_default());
-    Ok(items(api.get(&format!("/api/v1/pods{}", query(&[("fieldSelector", &fields)]))).await?))
-}
-
-async fn endpoint_slices(api: &Api, service: &Value) -> anyhow::Result<Vec<Value>> {
-    let metadata = &service["metadata"];
-    let labels = format!("kubernetes.io/service-name={}", metadata["name"].as_str().unwrap_or_default());
-    let namespace = metadata["namespace"].as_str().unwrap_or_default();
-    let path = format!(
-        "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices{}",
-        query(&[("labelSelector", &labels)])
-    );
-    Ok(items(api.get(&path).await?))
+async fn endpoint_slices(api: &Api, service: &Value) -> Result<Vec<EndpointSlice>, Error> {
+    let selector = Selector::labels(format!("kubernetes.io/service-name={}", meta::name(service)));
+    api.namespaced(meta::namespace(service)).list(&selector).await
 }
 
 /// Returns an object's events, oldest first. Events of cluster-scoped objects are in `default`.
-async fn object_events(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
-    let metadata = &object["metadata"];
-    let namespace = metadata["namespace"].as_str().unwrap_or("default");
-    let name = metadata["name"].as_str().unwrap_or_default();
-    let fields = format!("involvedObject.name={name}");
-    let path = format!("/api/v1/namespaces/{namespace}/events{}", query(&[("fieldSelector", &fields)]));
-    let mut events = items(api.get(&path).await?);
+async fn object_events(api: &Api, object: &Value) -> Result<Vec<Event>, Error> {
+    let name = meta::name(object);
+    let namespace = match meta::namespace(object) {
+        "" => "default",
+        namespace => namespace,
+    };
+    let mut events =
+        api.namespaced::<Event>(namespace).list(&Selector::fields(format!("involvedObject.name={name}"))).await?;
 
     // A node's events may carry its name in place of its uid.
-    events.retain(|event| {
-        let involved = &event["involvedObject"];
-        involved["uid"] == metadata["uid"] || involved["uid"] == metadata["name"]
-    });
-    events.sort_by_key(|event| event["lastTimestamp"].as_str().unwrap_or_default().to_owned());
+    events
+        .retain(|event| [meta::uid(object), name].contains(&event.involved_object.uid.as_deref().unwrap_or_default()));
+    events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
     Ok(events)
 }

@@ -1,7 +1,7 @@
 //! `skiff doctor`: tests a cluster, or this host before Skiff runs on it.
 
 use crate::machine::Machine;
-use skiff_client::{Api, ApiError};
+use skiff_client::Api;
 use skiff_console::print::print_text;
 use skiff_operations::connection::ClusterArgs;
 use skiff_operations::doctor::host::HostOptions;
@@ -84,7 +84,7 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
     let (names, ()) = tokio::join!(node_names(&api), check_tasks(&api, report));
     match names {
         Ok(names) => Ok(Some((api, names))),
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => Err(error),
+        Err(error) if error.status().is_some_and(|status| status.code < 500) => Err(error.into()),
         Err(error) => {
             let host = api.host();
             report.faults.push(format!(

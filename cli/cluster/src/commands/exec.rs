@@ -1,10 +1,9 @@
 //! `skiff exec`: runs a command in a container.
 
-use futures_util::{SinkExt as _, StreamExt as _};
-use skiff_operations::connection::{ClusterArgs, encode, flag, query};
+use skiff_client::kinds::Pod;
+use skiff_operations::connection::{ClusterArgs, encode, flag};
 use skiff_operations::exec::{Input, exit_code, session};
 use skiff_operations::names;
-use std::fmt::Write as _;
 use std::process::ExitCode;
 
 /// Run a command in a container
@@ -32,17 +31,18 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let pod = names::pod(&api, &options.pod).await?;
 
-    let mut query = query(&[
-        ("container", options.container.as_str()),
-        ("stdin", flag(options.stdin)),
-        ("stdout", "true"),
-        ("stderr", flag(!options.tty)),
-        ("tty", flag(options.tty)),
-    ]);
-    for argument in &options.command {
-        let _ = write!(query, "&command={}", encode(argument));
-    }
-    let path = format!("/api/v1/namespaces/{}/pods/{}/exec{query}", encode(&api.namespace), encode(&pod));
+    let mut path = api.namespaced::<Pod>(&api.namespace).subresource("exec").path(
+        &pod,
+        &[
+            ("container", options.container.as_str()),
+            ("stdin", flag(options.stdin)),
+            ("stdout", "true"),
+            ("stderr", flag(!options.tty)),
+            ("tty", flag(options.tty)),
+        ],
+    );
+    // An empty argument counts too.
+    path.extend(options.command.iter().map(|argument| format!("&command={}", encode(argument))));
 
     let input = options.stdin.then(|| Box::new(std::io::stdin()) as Input);
     exit_code(&session(&api, &path, options.tty, input, &mut std::io::stdout()).await?)

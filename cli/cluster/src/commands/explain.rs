@@ -2,14 +2,13 @@
 //! locally on the current API state.
 
 use anyhow::bail;
+use skiff_client::kinds::{Pod, PodExt as _};
 use skiff_console::print::print_text;
 use skiff_console::table::{Column, Table};
-use skiff_json::Value;
 use skiff_operations::connection::ClusterArgs;
 use skiff_operations::discovery::Discovery;
 use skiff_operations::names;
 use skiff_operations::placement::evaluate;
-use skiff_operations::whatif::WhatIf;
 use skiff_scheduler::{NodeEvaluation, Score};
 use skiff_view::Key;
 use std::process::ExitCode;
@@ -33,9 +32,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     let key = Key::new(&api.namespace, &name);
-    let pod = api.get(&resource.path(Some(&api.namespace), &name)).await?;
+    let pod = api.namespaced::<Pod>(&api.namespace).get(&name).await?;
     let evaluations = evaluate(&api, &key, &pod).await?;
-    print_text(&text(&key, pod["spec"]["nodeName"].as_str(), &evaluations))?;
+    print_text(&text(&key, pod.node_name(), &evaluations))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -90,7 +89,9 @@ fn score_cells(node: &str, score: Score) -> [String; 9] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_json::Value;
     use skiff_json::json;
+    use skiff_operations::whatif::WhatIf;
     use skiff_view::Resource;
 
     #[test]

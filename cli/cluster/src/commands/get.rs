@@ -1,12 +1,12 @@
 //! `skiff get`: lists objects as server-side tables or in full, and watches them with `-w`.
 
 use anyhow::{Context as _, bail};
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error};
 use skiff_console::print::{print_data, print_text};
 use skiff_json::Value;
 use skiff_operations::connection::{ClusterArgs, query};
 use skiff_operations::discovery::{Discovery, Resource};
-use skiff_operations::errors::{format_error, is_missing};
+use skiff_operations::errors::format_error;
 use skiff_operations::lines::LineReader;
 use skiff_operations::names::{ResourceRef, resolve};
 use skiff_operations::output::{self, OutputFormat, TableOptions, TablePrinter};
@@ -94,7 +94,7 @@ impl Options {
         (resource, name): &ResourceRef<'_>,
         accept: &str,
         continue_token: &str,
-    ) -> anyhow::Result<Value> {
+    ) -> Result<Value, Error> {
         let path = resource.path(self.namespace(api), name.as_deref().unwrap_or_default());
         let pairs = [
             ("labelSelector", self.selector.as_str()),
@@ -134,14 +134,14 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
         loop {
             let page = match options.page(api, reference, TABLE, &token).await {
                 Ok(page) => page,
-                Err(error) if name.is_some() && is_missing(&error) => {
+                Err(error @ Error::NotFound(_)) if name.is_some() => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", format_error(&error));
+                        eprintln!("{}", format_error(&error.into()));
                         is_any_missing = true;
                     }
                     break;
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             };
 
             if page["rows"].as_array().is_some_and(|rows| !rows.is_empty()) {
@@ -176,9 +176,9 @@ async fn objects(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -
         let mut token = String::new();
         loop {
             let page = match options.page(api, reference, "application/json", &token).await {
-                Err(error) if name.is_some() && is_missing(&error) => {
+                Err(error @ Error::NotFound(_)) if name.is_some() => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", format_error(&error));
+                        eprintln!("{}", format_error(&error.into()));
                         is_any_missing = true;
                     }
                     break;
@@ -261,7 +261,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
             let object = &event["object"];
             if event["type"] == "ERROR" {
                 let code = object["code"].as_u64().unwrap_or(500) as u16;
-                bail!(ApiError { code, status: object.clone() });
+                bail!(Error::from(skiff_client::Status::new(code, object)));
             }
 
             let row = &object["rows"][0]["object"];

@@ -2,17 +2,16 @@
 
 use anyhow::{Context as _, ensure};
 use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use jiff::Timestamp;
-use skiff_client::{Api, ApiError};
+use skiff_client::kinds::{Pod, PodSpecExt as _, ResourceExt as _, decode};
+use skiff_client::{Api, Error};
 use skiff_console::print::print_bytes;
-use skiff_json::Value;
 use skiff_logs::{Follow, Query};
-use skiff_operations::connection::{ClusterArgs, encode, flag, query};
+use skiff_operations::connection::{ClusterArgs, flag};
 use skiff_operations::discovery::Discovery;
-use skiff_operations::errors::is_missing;
 use skiff_operations::logs::{Format, TailScope, print_merged};
 use skiff_operations::names;
-use skiff_types::meta;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -73,7 +72,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let argument = options.pod.as_deref().unwrap_or_default();
 
     if options.current || options.previous {
-        print_run(&api, &names::pod(&api, argument).await?, &options, since_seconds).await?;
+        print_run(open_run(&api, &names::pod(&api, argument).await?, &options, since_seconds).await?).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -87,15 +86,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if is_for_script && !is_one_pod && options.selector.is_none() {
         let pod = names::pod(&api, argument).await?;
         eprintln!("This is the current run of the pod {pod}. Add --all for all replicas and earlier runs.");
-        print_run(&api, &pod, &options, since_seconds).await?;
+        print_run(open_run(&api, &pod, &options, since_seconds).await?).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
     let mut not_found_error = None;
     if is_one_pod && !options.all && !options.prefix {
-        match print_run(&api, &log_query.pod, &options, since_seconds).await {
-            Err(error) if is_missing(&error) => not_found_error = Some(error),
-            printed => return printed.map(|()| ExitCode::SUCCESS),
+        match open_run(&api, &log_query.pod, &options, since_seconds).await {
+            Err(error @ Error::NotFound(_)) => not_found_error = Some(error.into()),
+            log => return print_run(log?).await.map(|()| ExitCode::SUCCESS),
         }
     }
 
@@ -110,7 +109,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     };
     match (print_merged(&api, &log_query, &format).await, not_found_error) {
         (Ok(0), Some(not_found_error)) => return Err(not_found_error),
-        (Err(error), Some(not_found_error)) if error.is::<ApiError>() => return Err(not_found_error),
+        (Err(error), Some(not_found_error)) if error.request().and_then(Error::status).is_some() => {
+            return Err(not_found_error);
+        }
         (Ok(_), Some(_)) => eprintln!("The pod {} no longer exists; its node kept this log.", log_query.pod),
         (pods, _) => {
             let subject = options.selector.as_deref().unwrap_or(argument);
@@ -142,8 +143,8 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
         return Ok(one_pod(name));
     }
 
-    let object = api.get(&resource.path(Some(&api.namespace), name)).await;
-    if object.as_ref().is_err_and(is_missing) {
+    let object = resource.objects(api, Some(&api.namespace)).get(name).await;
+    if let Err(Error::NotFound(_)) = object {
         let label = if resource.kind == "Job" { "job-name" } else { "app" };
         eprintln!("For a deleted workload, select its pods by label, as in `skiff logs -l {label}={name}`.");
     }
@@ -157,21 +158,21 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
         workload_query.follow = follow(Follow::UntilExit);
     }
     if workload_query.containers.is_empty() && !options.all {
-        workload_query.containers = default_container(&object["spec"]["template"]).unwrap_or_default().into();
+        workload_query.containers = default_container(&decode(&object["spec"]["template"])).unwrap_or_default().into();
     }
     Ok(workload_query)
 }
 
 /// The annotated container of a pod template, or its only one.
-fn default_container(template: &Value) -> Option<&str> {
-    let containers = meta::list_at(template, &["spec", "containers"]);
-    let annotated = meta::annotation(template, "kubectl.kubernetes.io/default-container");
-    let mut names = containers.iter().map(|container| meta::str_at(container, &["name"]));
+fn default_container(template: &Pod) -> Option<&str> {
+    let containers = template.containers();
+    let annotated = template.annotation("kubectl.kubernetes.io/default-container");
+    let mut names = containers.iter().map(|container| container.name.as_str());
     names.find(|name| containers.len() == 1 || Some(*name) == annotated)
 }
 
-/// Prints one run of one container, byte for byte.
-async fn print_run(api: &Api, pod: &str, options: &Options, since_seconds: Option<u64>) -> anyhow::Result<()> {
+/// Opens the log of one run of one container.
+async fn open_run(api: &Api, pod: &str, options: &Options, since_seconds: Option<u64>) -> Result<Incoming, Error> {
     let since = since_seconds.map(|seconds| seconds.to_string()).unwrap_or_default();
     let tail = if options.tail < 0 { String::new() } else { options.tail.to_string() };
     let pairs = [
@@ -182,9 +183,11 @@ async fn print_run(api: &Api, pod: &str, options: &Options, since_seconds: Optio
         ("tailLines", &tail),
         ("sinceSeconds", &since),
     ];
-    let path = format!("/api/v1/namespaces/{}/pods/{}/log{}", encode(&api.namespace), encode(pod), query(&pairs));
+    api.stream(&api.namespaced::<Pod>(&api.namespace).subresource("log").path(pod, &pairs), "*/*").await
+}
 
-    let mut body = api.stream(&path, "*/*").await?;
+/// Prints a log byte for byte.
+async fn print_run(mut body: Incoming) -> anyhow::Result<()> {
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame.context("the connection to the server was lost")?.into_data() {
             print_bytes(&data)?;

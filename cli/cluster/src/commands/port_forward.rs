@@ -6,14 +6,15 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
+use skiff_client::kinds::{
+    IntOrString, Pod, PodExt as _, PodPhase, PodSpecExt as _, ResourceExt as _, Service, decode,
+};
 use skiff_client::{Api, Socket};
 use skiff_console::signals::interrupted;
-use skiff_json::Value;
-use skiff_operations::connection::{ClusterArgs, encode};
+use skiff_operations::connection::ClusterArgs;
 use skiff_operations::discovery::Discovery;
 use skiff_operations::errors::format_error;
 use skiff_operations::names;
-use skiff_operations::polling::Poller;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -94,67 +95,78 @@ async fn listen(addresses: &[String], mut port: u16) -> anyhow::Result<Vec<TcpLi
 impl Target {
     async fn find(options: &Options) -> anyhow::Result<Target> {
         let timeout = skiff_types::duration::parse_or_seconds(&options.pod_running_timeout);
-        let poller = Poller::new(Duration::from_millis(250), timeout.context("--pod-running-timeout")?);
+        let timeout = timeout.context("--pod-running-timeout")?;
 
         let api = options.cluster.api()?;
         let (kind, name) = options.pod.split_once('/').unwrap_or(("pods", &options.pod));
         let discovery = Discovery::load(&api).await?;
         let resource = discovery.find(kind)?;
-        let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
+        let object = resource.objects(&api, Some(&api.namespace)).get(name).await?;
 
-        let pod = match resource.kind.as_str() {
-            "Pod" => object.clone(),
-            _ => {
-                let is_running =
-                    |pod: &Option<Value>| pod.as_ref().is_some_and(|pod| pod["status"]["phase"] == "Running");
-                poller.watch(|| names::best_pod(&api, &options.pod, &object), is_running).await?.unwrap_or_default()
-            }
+        let pod: Pod = if resource.kind == "Pod" {
+            decode(&object)
+        } else {
+            let mut watch = api.namespaced::<Pod>(&api.namespace).watch(&names::pod_selector(&options.pod, &object)?);
+            watch.until(timeout, |pods| pods.iter().any(|pod| pod.phase() == PodPhase::Running)).await?;
+            names::best_pod(watch.items()).with_context(|| format!("{} has no pods", options.pod))?.clone()
         };
-        let name = pod["metadata"]["name"].as_str().with_context(|| format!("{} has no pods", options.pod))?;
-        let phase = pod["status"]["phase"].as_str().unwrap_or("Pending");
-        ensure!(phase == "Running", "the pod {name} is {phase}, not Running; see `skiff explain pod {name}`");
+        let name = pod.name();
+        let phase = pod.phase();
+        ensure!(phase == PodPhase::Running, "the pod {name} is {phase}, not Running; see `skiff explain pod {name}`");
 
-        let service = (resource.kind == "Service").then_some(&object);
-        let ports = options.ports.iter().map(|text| ports(text, service, &pod)).collect::<anyhow::Result<_>>()?;
+        let service = (resource.kind == "Service").then(|| decode(&object));
+        let ports =
+            options.ports.iter().map(|text| ports(text, service.as_ref(), &pod)).collect::<anyhow::Result<_>>()?;
         Ok(Target { api, pod: name.to_owned(), ports })
     }
 
     async fn open(&self, index: usize) -> anyhow::Result<Socket> {
-        let namespace = encode(&self.api.namespace);
-        let pod = encode(&self.pod);
-        let port = self.ports[index].1;
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/portforward?ports={port}");
-        self.api.websocket(&path, "v4.channel.k8s.io").await
+        let forwards = self.api.namespaced::<Pod>(&self.api.namespace).subresource("portforward");
+        let path = forwards.path(&self.pod, &[("ports", &self.ports[index].1.to_string())]);
+        Ok(self.api.websocket(&path, "v4.channel.k8s.io").await?)
     }
 }
 
-/// Resolves `[LOCAL:]REMOTE` to a local port and a pod port. For a Service, `REMOTE` is one of the Service's ports.
-fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u16, u16)> {
-    let (local, remote) = text.split_once(':').map_or((None, text), |(local, remote)| (Some(local), remote));
-    let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let is_tcp = |port: &Value| port["protocol"] == "TCP" || port["protocol"].is_null();
-    let pod_port = |name: &str| {
-        let containers = [list(&pod["spec"]["containers"]), list(&pod["spec"]["initContainers"])].concat();
-        let mut declared = containers.iter().flat_map(|container| list(&container["ports"])).filter(is_tcp);
-        let named = || number(&declared.find(|port| port["name"] == name)?["containerPort"]);
-        let port = name.parse().ok().filter(|port| *port > 0).or_else(named);
-        port.with_context(|| format!("{text}: {name:?} is neither a port from 1 to 65535 nor a TCP port of the pod"))
-    };
+fn is_tcp(protocol: Option<&str>) -> bool {
+    protocol.is_none_or(|protocol| protocol == "TCP")
+}
 
-    let (service_port, target) = match service {
-        None => pod_port(remote).map(|port| (port, port))?,
-        Some(service) => {
-            let tcp_ports: Vec<_> = list(&service["spec"]["ports"]).into_iter().filter(is_tcp).collect();
-            let numbers: Vec<_> = tcp_ports.iter().filter_map(|port| number(&port["port"])).collect();
-            let matching =
-                tcp_ports.iter().find(|port| port["name"] == remote || number(&port["port"]) == remote.parse().ok());
-            let port = matching.with_context(|| format!("{text}: the Service has only the TCP ports {numbers:?}"))?;
-            let service_port = number(&port["port"]).unwrap_or_default();
-            let named = port["targetPort"].as_str().map(pod_port).transpose()?;
-            (service_port, named.or(number(&port["targetPort"])).unwrap_or(service_port))
-        }
+fn pod_port(pod: &Pod, name: &str) -> anyhow::Result<u16> {
+    if let Ok(number @ 1..) = name.parse::<u16>() {
+        return Ok(number);
+    }
+
+    let mut declared =
+        pod.containers().iter().chain(pod.init_containers()).flat_map(|container| container.ports.iter().flatten());
+    let port = declared.find(|port| port.name.as_deref() == Some(name) && is_tcp(port.protocol.as_deref()));
+    let port = port.with_context(|| format!("{name:?} is neither a port from 1 to 65535 nor a TCP port of the pod"))?;
+    Ok(port.container_port.try_into()?)
+}
+
+/// Returns the number of a Service's port, and that of its target in the pod.
+fn service_ports(service: &Service, pod: &Pod, name: &str) -> anyhow::Result<(u16, u16)> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let mut tcp_ports = ports.filter(|port| is_tcp(port.protocol.as_deref()));
+    let numbers: Vec<_> = tcp_ports.clone().map(|port| port.port).collect();
+    let port = tcp_ports.find(|port| port.name.as_deref() == Some(name) || name.parse() == Ok(port.port));
+    let port = port.with_context(|| format!("the Service has only the TCP ports {numbers:?}"))?;
+
+    let target = match &port.target_port {
+        Some(IntOrString::String(name)) => pod_port(pod, name)?,
+        Some(IntOrString::Int(number)) => u16::try_from(*number)?,
+        None => port.port.try_into()?,
     };
+    Ok((port.port.try_into()?, target))
+}
+
+/// Resolves `[LOCAL:]REMOTE` to a local port and a pod port. For a Service, `REMOTE` is one of the Service's ports.
+fn ports(text: &str, service: Option<&Service>, pod: &Pod) -> anyhow::Result<(u16, u16)> {
+    let (local, remote) = text.split_once(':').map_or((None, text), |(local, remote)| (Some(local), remote));
+    let resolved = match service {
+        Some(service) => service_ports(service, pod, remote),
+        None => pod_port(pod, remote).map(|port| (port, port)),
+    };
+    let (service_port, target) = resolved.context(text.to_owned())?;
 
     let local = match local {
         None => service_port,
@@ -245,7 +257,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_json::json;
+    use skiff_json::{Value, json};
 
     #[test]
     fn resolves_ports_of_pods_and_services() {
@@ -253,7 +265,7 @@ mod tests {
         let service = json!({"spec": {"ports": [{"name": "web", "port": 80, "targetPort": "http"},
             {"port": 443, "targetPort": 8443}, {"port": 53, "protocol": "UDP"}]}});
         let check = |text: &str, service: Option<&Value>, expected: Option<(u16, u16)>| {
-            assert_eq!(ports(text, service, &pod).ok(), expected, "{text}");
+            assert_eq!(ports(text, service.map(decode).as_ref(), &decode(&pod)).ok(), expected, "{text}");
         };
 
         check("5000", None, Some((5000, 5000)));

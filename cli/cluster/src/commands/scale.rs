@@ -1,6 +1,7 @@
 //! `skiff scale`: sets a workload's replica count.
 
 use anyhow::bail;
+use skiff_client::Patch;
 use skiff_console::print::print_text;
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
@@ -28,11 +29,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
     let (resource, name) = names::resolve_one(&discovery, &options.resource)?;
-    let path = format!("{}/scale", resource.path(Some(&api.namespace), &name));
+    let scales = resource.objects(&api, Some(&api.namespace)).subresource("scale");
 
     let mut body = json!({"spec": {"replicas": options.replicas}});
     if let Some(expected) = options.current_replicas {
-        let scale = api.get(&path).await?;
+        let scale = scales.get(&name).await?;
         let current = scale["spec"]["replicas"].as_u64().unwrap_or(0);
         if current != expected {
             bail!(
@@ -45,7 +46,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         body["metadata"] = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
     }
 
-    api.patch(&path, "application/merge-patch+json", &body).await?;
+    scales.patch(&name, Patch::Merge(&body)).await?;
     print_text(&format!("{}/{name} scaled\n", resource.qualified()))?;
     Ok(ExitCode::SUCCESS)
 }

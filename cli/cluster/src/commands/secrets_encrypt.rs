@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn formats_report_as_table() {
-        let report = parse_report(json!({
+        let report = skiff_json::from_value(skiff_json::json!({
             "key": "0011223344556677", "complete": false, "clear": 1, "sealed": {"0011223344556677": 3},
             "servers": [
                 {"name": "s1", "keys": ["0011223344556677"], "sealsWith": "0011223344556677"},

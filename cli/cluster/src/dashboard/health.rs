@@ -8,15 +8,14 @@ use axum::{Json, Router};
 use futures_util::StreamExt as _;
 use http_body_util::BodyExt as _;
 use skiff_client::Api;
+use skiff_client::kinds::Node;
 use skiff_dashboard::{Failure, Upstream};
 use skiff_identity::{CertPair, split_certificates};
 use skiff_json::{Value, json};
 use skiff_operations::doctor::report::{CONCURRENCY, DoctorReport};
 use skiff_operations::doctor::{check_tasks, cluster, node_names};
+use skiff_operations::timeout::in_time;
 use std::sync::Arc;
-use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn routes() -> Router<Upstream> {
     Router::new().route("/local/doctor", post(doctor)).route("/local/certificates", get(certificates))
@@ -46,15 +45,15 @@ async fn certificates(State(upstream): State<Upstream>) -> Result<Json<Value>, F
             split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", seconds_left(pem))).collect();
         entries.extend(api.certificate().map(|pem| entry("user", "", seconds_left(pem.to_owned()))));
 
-        let members = with_timeout(api.members()).await.unwrap_or_default();
+        let members = in_time(api.members()).await.unwrap_or_default();
         let servers = members.iter().map(|member| async {
-            entry("server", &member.name, with_timeout(server_seconds_left(&api.ca, &member.api_addr)).await)
+            entry("server", &member.name, in_time(server_seconds_left(&api.ca, &member.api_addr)).await)
         });
         entries.extend(futures_util::future::join_all(servers).await);
 
         let nodes = node_names(&api).await.unwrap_or_default();
         let nodes =
-            nodes.iter().map(|node| async { entry("node", node, with_timeout(node_seconds_left(&api, node)).await) });
+            nodes.iter().map(|node| async { entry("node", node, in_time(node_seconds_left(&api, node)).await) });
         entries.extend(futures_util::stream::iter(nodes).buffered(CONCURRENCY).collect::<Vec<_>>().await);
         Ok(Json(Value::from(entries)))
     })
@@ -68,10 +67,6 @@ fn entry(kind: &str, name: &str, seconds_left: anyhow::Result<i64>) -> Value {
     }
 }
 
-async fn with_timeout<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(TIMEOUT, request).await.ok().with_context(|| format!("no response within {TIMEOUT:?}"))?
-}
-
 /// Reads the serving certificate from a TLS handshake.
 async fn server_seconds_left(ca: &str, address: &str) -> anyhow::Result<i64> {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(skiff_identity::client(ca, None)?));
@@ -83,7 +78,12 @@ async fn server_seconds_left(ca: &str, address: &str) -> anyhow::Result<i64> {
 
 /// Reads the earlier expiry of the client and the serving certificate from the node's metrics.
 async fn node_seconds_left(api: &Api, node: &str) -> anyhow::Result<i64> {
-    let body = api.stream(&format!("/api/v1/nodes/{node}/proxy/metrics"), "*/*").await?.collect().await?.to_bytes();
+    let body = api
+        .stream(&api.all::<Node>().subresource("proxy/metrics").path(node, &[]), "*/*")
+        .await?
+        .collect()
+        .await?
+        .to_bytes();
     let seconds = |line: &str| {
         let (_, value) = line.strip_prefix("kubelet_certificate_manager_")?.split_once("_ttl_seconds ")?;
         Some(value.parse::<f64>().ok()? as i64)

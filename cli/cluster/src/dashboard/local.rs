@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use skiff_dashboard::{Failure, Upstream};
-use skiff_json::Value;
+use skiff_routes::members;
 use tokio::sync::watch;
 
 /// The demo's current step, which the page shows above its content.
@@ -24,6 +24,6 @@ pub fn caption_route(caption: watch::Receiver<Caption>) -> Router<Upstream> {
     Router::new().route("/local/caption", get(move || std::future::ready(Json(caption.borrow().clone()))))
 }
 
-async fn servers(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure> {
-    Ok(Json(upstream.api().get("/skiff/servers").await?))
+async fn servers(State(upstream): State<Upstream>) -> Result<Json<members::Progress>, Failure> {
+    Ok(Json(upstream.api().request(&members::PROGRESS, &()).await?))
 }

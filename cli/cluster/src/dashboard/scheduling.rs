@@ -6,7 +6,6 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use skiff_dashboard::{Failure, Upstream};
 use skiff_json::{Value, json};
-use skiff_operations::connection::encode;
 use skiff_operations::drill::predict::{PodOutcome, Row};
 use skiff_view::Key;
 use std::time::Duration;
@@ -24,7 +23,7 @@ async fn evaluate(
 ) -> Result<Json<Value>, Failure> {
     detached(move || async move {
         let api = upstream.api();
-        let pod = api.get(&format!("/api/v1/namespaces/{}/pods/{}", encode(&namespace), encode(&name))).await?;
+        let pod = api.namespaced(&namespace).get(&name).await?;
         let nodes = skiff_operations::placement::evaluate(&api, &Key::new(&namespace, &name), &pod).await?;
 
         let entries = nodes.into_iter().map(|evaluation| {

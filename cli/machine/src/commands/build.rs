@@ -216,8 +216,10 @@ async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> 
     if let Some(path) = &args.iidfile {
         std::fs::write(path, record.id.as_str()).with_context(|| format!("writing {}", path.display()))?;
     }
+
+    let destination = |to: &str| push::Destination::new(to, &args.registries, &args.data_dir, None, progress);
     for output in args.output.iter().chain(&args.output_dir) {
-        output.write(store, record, &args.tag, progress).await?;
+        output.write(store, record, &args.tag, &destination, progress).await?;
     }
 
     match args.push.as_deref() {
@@ -228,8 +230,7 @@ async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> 
             }
         }
         Some(to) => {
-            let destination = push::Destination::new(to, &args.registries, &args.data_dir, None, progress)?;
-            destination.push(store, &record.manifest).await?;
+            destination(to)?.push(store, &record.manifest).await?;
             eprintln!("pushed {to} ({})", record.manifest);
         }
     }

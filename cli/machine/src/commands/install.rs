@@ -16,10 +16,11 @@ use skiff_operations::doctor::report::DoctorReport;
 use skiff_operations::polling::Poller;
 use skiff_operations::service::config_edit;
 use skiff_operations::service::layout::{BINARY, DEFAULT_DATA_DIR, Role};
+use skiff_operations::service::overlay::Overlay;
 use skiff_server::AGENT_EXITED;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
@@ -134,7 +135,7 @@ pub async fn run(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<ExitCod
     outln!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
         outln!("export KUBECONFIG={}", plan.settings.data_dir().join("server/admin.kubeconfig").display());
-        skiff_cluster::restore::coverage::print_schedule(&server_options(&plan.config)?.backup, &name);
+        skiff_restore::coverage::print_schedule(&server_options(&plan.config)?.backup, &name);
     } else {
         eprintln!("backups cover this node's volumes and Compose folders only if a server has --backup-incremental");
     }
@@ -154,7 +155,8 @@ fn check_host(settings: &Settings) -> anyhow::Result<()> {
         None => Ok(Vec::new()),
     };
 
-    let uses_vxlan = runs_pods && settings.get("overlay").is_some_and(|mode| mode == "auto" || mode == "vxlan");
+    let uses_vxlan =
+        runs_pods && matches!(settings.get("overlay").and_then(Overlay::parse), Some(Overlay::Auto | Overlay::Vxlan));
     let ports = [
         port("listen"),
         port("peer-port"),

@@ -3,15 +3,16 @@
 use crate::service::data_location;
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
+use skiff_client::kinds::Namespace;
 use skiff_client::{Api, cluster_id};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::progress::ProgressArgs;
-use skiff_json::Value;
 use skiff_node::membership::cluster_pin::{CHOICE_FILE, ClusterPin};
 use skiff_operations::connection::ClusterArgs;
 use skiff_operations::polling::Poller;
+use skiff_routes::backup::{CHECK_RECOVERY, RECOVER};
 use skiff_runtime::durable;
-use skiff_server::backup::{RECOVER, restored};
+use skiff_server::backup::restored;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -92,18 +93,9 @@ async fn recover_stopped(args: &RecoverArgs, data_dir: &Path) -> anyhow::Result<
     Ok(())
 }
 
-/// A server's confirmation that it has no quorum.
-#[derive(serde::Deserialize)]
-struct LostQuorum {
-    server: String,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
 async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     let step = args.progress.step("checking that the quorum is lost");
-    let (lost, members) = tokio::try_join!(api.get(RECOVER), api.members())?;
-    let lost: LostQuorum = skiff_json::from_value(lost)?;
+    let (lost, members) = tokio::try_join!(async { Ok(api.request(&CHECK_RECOVERY, &()).await?) }, api.members())?;
     let others = members.iter().filter(|member| lost.server != member.name);
     check_no_quorum(api, others.clone().map(|member| member.api_addr.clone())).await?;
     drop(step);
@@ -114,10 +106,10 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
 
     let step = args.progress.step("waiting for the server to restart");
-    api.post(RECOVER, &Value::Null).await?;
+    api.request(&RECOVER, &()).await?;
     let serving = async {
         while !api.members().await.is_ok_and(|members| members.len() == 1)
-            || api.get("/api/v1/namespaces/default").await.is_err()
+            || api.all::<Namespace>().get("default").await.is_err()
         {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

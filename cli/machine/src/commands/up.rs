@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use skiff_client::MergedKubeconfig;
 use skiff_images::registries::PullArgs;
 use skiff_local::{Folder, Host, Manifest, PublishedPort, plan};
+use skiff_operations::service::overlay::Overlay;
 use skiff_operations::user_kubeconfig;
 use skiff_types::plural::count;
 use std::path::PathBuf;
@@ -28,8 +29,8 @@ pub struct UpArgs {
     #[arg(long)]
     ip_family: Option<IpFamilies>,
     /// Cross-node pod networking; wireguard encrypts traffic [default: as before, or auto]
-    #[arg(long, value_parser = ["auto", "vxlan", "wireguard"])]
-    overlay: Option<String>,
+    #[arg(long, value_enum)]
+    overlay: Option<Overlay>,
     /// Forward a TCP port of this machine, on 127.0.0.1 by default, to an Ingress port, NodePort or hostPort of the
     /// nodes; repeatable [default: as before]
     #[arg(short, long, value_name = "[IP:]HOST_PORT:NODE_PORT")]
@@ -67,7 +68,7 @@ pub async fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
             LocalCluster::complete(host, &mut folder, &spec).await?
         }
         Err(_) => {
-            args.overlay.iter().try_for_each(|overlay| store_overlay(&folder.dir, overlay))?;
+            args.overlay.into_iter().try_for_each(|overlay| store_overlay(&folder.dir, overlay))?;
             LocalCluster::start_in(&mut folder, &spec).await?
         }
     };
@@ -163,7 +164,7 @@ fn cluster_spec(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
 fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()> {
     let current = overlay_in(host.dir());
     anyhow::ensure!(
-        args.overlay.as_ref().is_none_or(|requested| *requested == current),
+        args.overlay.is_none_or(|requested| requested.as_str() == current),
         "the cluster is already running with --overlay {current}: to change it, {DOWN_FIRST}"
     );
     if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {

@@ -3,8 +3,8 @@
 use anyhow::ensure;
 use jiff::SignedDuration;
 use skiff_backup::{Contents, DiskThreshold, Recipient, Schedule};
-use skiff_cluster::restore::s3::S3Args;
 use skiff_pods::PressureConfig;
+use skiff_restore::s3::S3Args;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -4,10 +4,10 @@ use crate::service::health;
 use crate::service::settings::{Settings, server_options};
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, grpc};
-use skiff_operations::debug::in_time;
 use skiff_operations::images;
 use skiff_operations::service::layout::Role;
-use skiff_proto::fleet::Member;
+use skiff_operations::timeout::in_time;
+use skiff_routes::members::{Liveness, Member, Role as RaftRole};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -97,16 +97,16 @@ fn is_local(address: &str, external_ips: &str) -> bool {
 }
 
 fn is_voter(member: &Member) -> bool {
-    member.role != "learner"
+    member.role != RaftRole::Learner
 }
 
 fn has_quorum(members: &[Member]) -> bool {
-    members.iter().any(|member| member.role == "leader")
+    members.iter().any(|member| member.role == RaftRole::Leader)
 }
 
 fn decide(own_member: &Member, members: &[Member]) -> Departure {
     let others = members.iter().filter(|member| member.id != own_member.id && is_voter(member));
-    let (down, up): (Vec<_>, Vec<_>) = others.partition(|member| member.status == "down");
+    let (down, up): (Vec<_>, Vec<_>) = others.partition(|member| member.status == Liveness::Down);
 
     match (has_quorum(members), down.first()) {
         _ if up.is_empty() && down.is_empty() => Departure::OnlyServer,
@@ -191,7 +191,13 @@ mod tests {
         ] {
             let member = |(id, server): (u64, &str)| {
                 let (role, status) = server.split_once(':').unwrap();
-                Member { id, name: format!("s{id}"), role: role.into(), status: status.into(), ..Member::default() }
+                Member {
+                    id,
+                    name: format!("s{id}"),
+                    role: skiff_json::from_value(role.into()).unwrap(),
+                    status: skiff_json::from_value(status.into()).unwrap(),
+                    ..Member::default()
+                }
             };
             let members: Vec<_> = (0..).zip(servers.split(' ')).map(member).collect();
 

@@ -5,15 +5,16 @@
 
 use super::folders;
 use super::selection::{Selection, volume_state};
+use super::unpack::unpack;
 use crate::missing_data;
 use crate::service::data_location;
 use crate::set_aside::{self, Move};
 use anyhow::{Context as _, ensure};
 use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume, VolumeCopy};
-use skiff_cluster::restore::data::Data;
-use skiff_cluster::restore::data_dir::DataDirRestore;
-use skiff_cluster::restore::source::TemporaryDir;
-use skiff_cluster::restore::{coverage, unlisted};
+use skiff_restore::data::Data;
+use skiff_restore::data_dir::DataDirRestore;
+use skiff_restore::source::TemporaryDir;
+use skiff_restore::{coverage, unlisted};
 use skiff_server::backup::restored::{Marker, next_revision};
 use skiff_types::local_volumes::is_directory_name;
 use std::path::{Path, PathBuf};
@@ -146,7 +147,7 @@ async fn unpack_volume(data: &Data<'_>, target: &Path, volume: &Volume) -> anyho
     ensure!(is_directory_name(&volume.name), "its name is not valid");
 
     let root = target.join(&volume.name);
-    data.volume(volume).await?.unpack(&root)?;
+    unpack(data.volume(volume).await?, &root)?;
     Ok(root)
 }
 
@@ -155,7 +156,7 @@ async fn unpack_volume(data: &Data<'_>, target: &Path, volume: &Volume) -> anyho
 fn unpack_images(data: &Data) -> anyhow::Result<bool> {
     let Some(snapshot) = &data.backup.summary.image_snapshot else { return Ok(data.backup.manifest.contents.images) };
     let blobs = data.dir.join(BLOBS);
-    let Err(error) = data.snapshot(snapshot).and_then(|tree| Ok(tree.unpack(&blobs)?)) else { return Ok(true) };
+    let Err(error) = data.snapshot(snapshot).and_then(|tree| Ok(unpack(tree, &blobs)?)) else { return Ok(true) };
 
     eprintln!("warning: cannot restore the images: {error:#}");
     if blobs.exists() {

@@ -1,11 +1,12 @@
 //! Restores the folders of Compose projects on this machine, without a running cluster.
 
+use super::unpack::unpack;
 use anyhow::{Context as _, ensure};
 use skiff_backup::Volume;
-use skiff_cluster::restore::data::Data;
-use skiff_cluster::restore::folder_names::{is_name, of, part_of_outer};
 use skiff_folders::Folder;
 use skiff_pods::{LocalFolders, folder_has_data};
+use skiff_restore::data::Data;
+use skiff_restore::folder_names::{is_name, of, part_of_outer};
 use std::path::{Path, PathBuf};
 
 /// The copies that are unpacked beside their folders. Those that are not installed are removed.
@@ -68,7 +69,7 @@ impl<'b> Staged<'b> {
         };
 
         self.copies.push((folder, staging.clone()));
-        Ok(data.volume(copy).await?.unpack(&staging)?)
+        Ok(unpack(data.volume(copy).await?, &staging)?)
     }
 
     /// Whether the backup has no copy of any folder of this node.

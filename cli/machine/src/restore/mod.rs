@@ -3,3 +3,4 @@
 pub mod data_dir;
 pub mod folders;
 pub mod selection;
+pub mod unpack;

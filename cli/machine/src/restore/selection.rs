@@ -21,7 +21,7 @@ impl Selection<'_> {
         let mut local_volumes: Vec<_> =
             volumes.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
 
-        for name in self.names.iter().filter(|name| !skiff_cluster::restore::folder_names::is_name(name)) {
+        for name in self.names.iter().filter(|name| !skiff_restore::folder_names::is_name(name)) {
             ensure!(
                 !volumes.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
                 "{name} is a replicated volume; restore it on the running cluster with --volume NAMESPACE/CLAIM alone"

@@ -2,12 +2,14 @@
 
 use super::settings::Settings;
 use anyhow::{Context as _, bail, ensure};
-use skiff_client::{Api, ApiError, grpc, kubeconfig};
-use skiff_daemon::debug::{DebugRequest, MachineReport};
+use skiff_client::kinds::{Namespace, Node, NodeExt as _};
+use skiff_client::{Api, ResultExt as _, grpc, kubeconfig};
 use skiff_json::Value;
-use skiff_operations::debug::in_time;
-use skiff_operations::objects::is_ready;
 use skiff_operations::service::layout::Role;
+use skiff_operations::timeout::in_time;
+use skiff_routes::MachineKind;
+use skiff_routes::debug::{DebugRequest, MachineReport};
+use skiff_routes::members::Role as RaftRole;
 use skiff_types::keys::NETWORK_CONDITION;
 use std::net::SocketAddr;
 
@@ -46,7 +48,7 @@ pub async fn agent_report(settings: &Settings, request: DebugRequest) -> Machine
     let data_dir = settings.data_dir();
     let query = tokio::task::spawn_blocking(move || skiff_node::pods::shutdown::process_reports(&data_dir, &request));
 
-    let machine = MachineReport { kind: "nodes".into(), name: settings.name(), ..Default::default() };
+    let machine = MachineReport { kind: MachineKind::Node, name: settings.name(), ..Default::default() };
     match query.await.context("querying the agent").flatten() {
         Ok(processes) => MachineReport { processes, ..machine },
         Err(error) => MachineReport { error: Some(format!("{error:#}")), ..machine },
@@ -54,38 +56,31 @@ pub async fn agent_report(settings: &Settings, request: DebugRequest) -> Machine
 }
 
 /// Reads this machine's Node from the first server that has it.
-pub async fn node(apis: &[Api], name: &str) -> anyhow::Result<Value> {
-    let path = format!("/api/v1/nodes/{name}");
-    let requests = apis.iter().map(|api| Box::pin(in_time(api.get(&path))));
+pub async fn node(apis: &[Api], name: &str) -> anyhow::Result<Node> {
+    let requests = apis.iter().map(|api| Box::pin(async { in_time(api.all().get(name)).await }));
     Ok(futures_util::future::select_ok(requests).await?.0)
 }
 
 /// Fails with the reason if a Node is not Ready.
-pub fn check_node(node: &Value) -> anyhow::Result<()> {
-    if is_ready(node) {
+pub fn check_node(node: &Node) -> anyhow::Result<()> {
+    if node.is_ready() {
         return Ok(());
     }
-    let conditions = || node["status"]["conditions"].as_array().into_iter().flatten();
-    let network =
-        conditions().find(|condition| condition["type"] == NETWORK_CONDITION && condition["status"] == "True");
-    let cause = network.or_else(|| conditions().find(|condition| condition["type"] == "Ready"));
-    let message = cause.and_then(|condition| condition["message"].as_str());
+    let network = node.condition(NETWORK_CONDITION).filter(|condition| condition.status == "True");
+    let message = network.or(node.condition("Ready")).and_then(|condition| condition.message.as_deref());
     bail!("the node is not Ready: {}", message.unwrap_or("it has not reported its status"))
 }
 
 /// Returns where a server differs from the cluster's settings. An older server reports nothing.
 pub async fn settings_problems(api: &Api) -> anyhow::Result<Vec<String>> {
-    match in_time(api.get("/skiff/admin/settings")).await {
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 404) => Ok(Vec::new()),
-        response => Ok(skiff_json::from_value(response?["problems"].take())?),
-    }
+    Ok(in_time(api.request(&skiff_routes::settings::GET, &())).await.if_found()?.unwrap_or_default().problems)
 }
 
 /// Fails with the reason unless the server is a voter with a quorum, and the node is Ready.
 pub async fn check(settings: &Settings) -> anyhow::Result<()> {
     let apis = if settings.role == Role::Server { vec![server_api(settings)?] } else { agent_apis(settings)? };
     if settings.role == Role::Server {
-        in_time(apis[0].get("/api/v1/namespaces/default")).await.context("the API does not serve yet")?;
+        in_time(apis[0].all::<Namespace>().get("default")).await.context("the API does not serve yet")?;
         settings_problems(&apis[0]).await.context("the server has not confirmed its settings yet")?;
     }
 
@@ -94,14 +89,14 @@ pub async fn check(settings: &Settings) -> anyhow::Result<()> {
         ensure!(skiff_node::pods::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
         let node = node(&apis, &settings.name()).await.context("cannot read this machine's Node")?;
         check_node(&node)?;
-        let is_this_machine = node["status"]["nodeInfo"]["bootID"] == skiff_runtime::boot_id().trim();
+        let is_this_machine = node.info().is_some_and(|info| info.boot_id == skiff_runtime::boot_id().trim());
         ensure!(is_this_machine, "the Node's status is from an earlier boot or another machine");
     }
 
     if settings.role == Role::Server {
         let name = settings.name();
         let members = in_time(apis[0].members()).await?;
-        let is_learner = members.iter().any(|member| member.name == name && member.role == "learner");
+        let is_learner = members.iter().any(|member| member.name == name && member.role == RaftRole::Learner);
         ensure!(!is_learner, "the server is still catching up with the others");
     }
     Ok(())

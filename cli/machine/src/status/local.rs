@@ -2,12 +2,14 @@
 
 use crate::local_cluster::LocalCluster;
 use serde::Serialize;
+use skiff_client::Selector;
+use skiff_client::kinds::{self, NodeExt as _, ResourceExt as _};
 use skiff_console::table::{Column, Table};
 use skiff_local::{Folder, NodeStatus};
 use skiff_operations::backups::BackupHealth;
-use skiff_operations::debug::{self, FailingTask, in_time};
+use skiff_operations::debug::{self, FailingTask};
 use skiff_operations::health::{self, Health, Part};
-use skiff_operations::objects::{is_ready, items};
+use skiff_operations::timeout::in_time;
 use std::path::PathBuf;
 
 #[derive(Serialize, Default)]
@@ -63,16 +65,16 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
     };
 
     let api = &cluster.api;
-    let (nodes, machines, report) =
-        tokio::join!(api.get("/api/v1/nodes"), debug::machines(api), health::read(api, Part::All));
+    let nodes = async { api.all::<kinds::Node>().list(&Selector::ALL).await };
+    let (nodes, machines, report) = tokio::join!(nodes, debug::machines(api), health::read(api, Part::All));
     status.health = Health(report);
     // An older server reports no tasks, and one that is down shows in `api_error`.
     status.failing_tasks = debug::failing_tasks(&machines.unwrap_or_default());
 
     match nodes {
         Ok(nodes) => {
-            let node = |node| Node { name: skiff_types::meta::name(node).into(), ready: is_ready(node) };
-            status.nodes = items(&nodes).map(node).collect();
+            let node = |node: &kinds::Node| Node { name: node.name().into(), ready: node.is_ready() };
+            status.nodes = nodes.iter().map(node).collect();
             status.leader = cluster.leader().await.ok();
             status.backup = in_time(skiff_operations::backups::health(&cluster.api)).await.ok().flatten();
         }

@@ -2,16 +2,19 @@
 
 use crate::service::settings::Settings;
 use crate::service::{self, data_location, health};
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use serde::Serialize;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, ApiError};
-use skiff_daemon::debug::DebugRequest;
+use skiff_client::kinds::{Node, NodeExt as _, Pod, PodExt as _};
+use skiff_client::{Api, Selector};
 use skiff_operations::backups::BackupHealth;
-use skiff_operations::debug::{self, FailingTask, in_time};
+use skiff_operations::debug::{self, FailingTask};
 use skiff_operations::health::{self as problem_list, Health, Part};
-use skiff_operations::objects::{is_ready, items};
 use skiff_operations::service::layout::Role;
+use skiff_operations::timeout::in_time;
+use skiff_routes::MachineKind;
+use skiff_routes::debug::DebugRequest;
+use skiff_routes::members::{Liveness, Role as RaftRole};
 use std::path::{Path, PathBuf};
 
 const NO_QUORUM: &str = "the servers have no quorum: start those that are down and check the network, or if they are \
@@ -129,8 +132,9 @@ async fn failing_tasks(settings: &Settings) -> Vec<FailingTask> {
     };
 
     let name = settings.name();
-    let has_own_node =
-        machines.iter().any(|machine| machine.kind == "nodes" && machine.name == name && machine.error.is_none());
+    let has_own_node = machines
+        .iter()
+        .any(|machine| machine.kind == MachineKind::Node && machine.name == name && machine.error.is_none());
     if settings.runs_pods() && !has_own_node {
         machines.push(health::agent_report(settings, DebugRequest::default()).await);
     }
@@ -162,14 +166,13 @@ impl MachineStatus {
         }
 
         if settings.runs_pods() {
-            let pods = in_time(api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name))).await?;
-            let is_finished =
-                |pod: &skiff_json::Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-            let pods: Vec<_> = items(&pods).filter(|pod| !is_finished(pod)).collect();
-            self.pods = Some(Pods { total: pods.len(), ready: pods.iter().filter(|pod| is_ready(pod)).count() });
+            let mut pods =
+                in_time(api.all::<Pod>().list(&Selector::fields(format!("spec.nodeName={}", self.name)))).await?;
+            pods.retain(|pod| !pod.phase().is_terminal());
+            self.pods = Some(Pods { total: pods.len(), ready: pods.iter().filter(|pod| pod.is_ready()).count() });
 
             let node = health::node(&[api], &self.name).await?;
-            self.node_ready = Some(is_ready(&node));
+            self.node_ready = Some(node.is_ready());
             health::check_node(&node)?;
         }
         Ok(())
@@ -177,16 +180,16 @@ impl MachineStatus {
 
     async fn query_members(&mut self, api: Api) -> anyhow::Result<Api> {
         let members = in_time(api.members()).await.map_err(|error| error.context("this server does not respond"))?;
-        self.leader = members.iter().find(|member| member.role == "leader").map(|member| member.name.clone());
+        self.leader = members.iter().find(|member| member.role == RaftRole::Leader).map(|member| member.name.clone());
         self.quorum = Some(self.leader.is_some());
 
         for member in members {
-            let is_up = member.status != "down";
+            let is_up = member.status != Liveness::Down;
             self.problems.extend((!is_up).then(|| format!("the server {} is down", member.name)));
             self.servers.push(Server {
                 name: Some(member.name),
                 address: member.api_addr,
-                role: Some(member.role),
+                role: Some(member.role.to_string()),
                 up: is_up,
             });
         }
@@ -196,8 +199,10 @@ impl MachineStatus {
 
     /// A node may not list the members. Reads are linearizable, so a server that serves one has a quorum.
     async fn query_servers(&mut self, apis: Vec<Api>) -> anyhow::Result<Api> {
-        let path = format!("/api/v1/nodes/{}", self.name);
-        let query = async |api: &Api| tokio::join!(in_time(api.open_connection()), in_time(api.get(&path)));
+        let query = async |api: &Api| {
+            let nodes = api.all::<Node>();
+            tokio::join!(in_time(api.open_connection()), in_time(nodes.get(&self.name)))
+        };
         let responses = futures_util::future::join_all(apis.iter().map(query)).await;
 
         let mut serving = None;
@@ -206,15 +211,13 @@ impl MachineStatus {
             self.servers.push(Server { name: None, address: api.host().into(), role: None, up: connection.is_ok() });
             match node {
                 Ok(_) => serving = Some(api),
-                Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => {
-                    rejection = Some(error)
-                }
+                Err(error) if error.status().is_some_and(|status| status.code < 500) => rejection = Some(error),
                 Err(_) => {}
             }
         }
 
         if let Some(error) = rejection.filter(|_| serving.is_none()) {
-            return Err(error.context("the cluster rejects this node; if it was deleted, install it with a new token"));
+            return Err(error).context("the cluster rejects this node; if it was deleted, install it with a new token");
         }
         ensure!(self.servers.iter().any(|server| server.up), "no server responds: check the servers and the network");
         self.quorum = Some(serving.is_some());

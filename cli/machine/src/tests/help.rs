@@ -13,6 +13,20 @@ fn visible<'c>(command: &'c Command, path: &str) -> Vec<(String, &'c Command)> {
 }
 
 #[test]
+fn the_client_has_or_explains_every_command() {
+    use skiff_cluster::workstation;
+    let full = command();
+    let client = workstation::command();
+
+    let explained = workstation::MACHINE_COMMANDS.iter().flat_map(|(names, _)| names.iter().copied());
+    let mut known: Vec<_> = client.get_subcommands().map(Command::get_name).chain(explained).collect();
+    let mut expected: Vec<_> = full.get_subcommands().map(Command::get_name).collect();
+    known.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(known, expected, "update MACHINE_COMMANDS");
+}
+
+#[test]
 fn every_command_is_under_exactly_one_heading() {
     let mut root = command();
     root.build();

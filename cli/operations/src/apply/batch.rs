@@ -7,12 +7,12 @@
 use crate::connection::{flag, query};
 use crate::deploy::{Target, TargetKind};
 use crate::discovery::{Discovery, Resource};
-use crate::errors::is_missing;
+use crate::failure::{self, Failure};
 use crate::polling::Poller;
 use anyhow::{Context as _, anyhow, bail};
 use skiff_api::manifest::{Document, field_errors};
-use skiff_client::{Api, ApiError};
-use skiff_json::Value;
+use skiff_client::{Api, Error, Status};
+use skiff_json::{Value, json};
 use skiff_reconcile::deploy::edits;
 use std::time::Duration;
 
@@ -252,21 +252,23 @@ async fn patch(
         match &adopted {
             Some(adopted) if dry_run.is_empty() => adopt_and_apply(api, resolved, &path, adopted, object.clone()).await,
             Some(adopted) => preview(api, options, resolved, adopted, &object).await,
-            None => api.patch(&path, APPLY, &object).await,
+            None => Ok(api.patch(&path, APPLY, &object).await?),
         }
     };
     let poller = Poller::new(Duration::from_millis(100), DEFINITION_TIMEOUT);
-    let response = poller.retry(send, |error| resolved.has_definition && is_missing(error)).await;
+    let response = poller.retry(send, |error: &Failure| resolved.has_definition && error.is_not_found()).await;
 
-    response.map_err(|error| match error.downcast_ref::<ApiError>() {
-        Some(api_error) => {
+    response.map_err(|error| match error.request().and_then(Error::status) {
+        Some(status) => {
             let name = format!("{}/{}", resolved.resource.qualified(), resolved.name);
-            let lines = field_errors(&api_error.status)
+            let causes = status.causes.iter().map(|cause| json!({"field": cause.field, "message": cause.message}));
+            let body = json!({"message": status.message, "details": {"causes": causes.collect::<Value>()}});
+            let lines = field_errors(&body)
                 .into_iter()
                 .map(|(field, message)| format!("{}: {name}: {message}", resolved.document.location(&field)));
             anyhow!("{}", lines.collect::<Vec<_>>().join("\n"))
         }
-        None => error,
+        None => error.into(),
     })
 }
 
@@ -277,7 +279,7 @@ async fn adopt_and_apply(
     apply_path: &str,
     adopted: &Value,
     mut object: Value,
-) -> anyhow::Result<Value> {
+) -> failure::Result<Value> {
     // The document's precondition holds for the first of the two writes.
     let mut owners = edits::owners_patch(adopted);
     if let Some(version) = object["metadata"].as_object_mut().and_then(|fields| fields.shift_remove("resourceVersion"))
@@ -286,7 +288,7 @@ async fn adopt_and_apply(
     }
 
     api.patch(&resolved.target().path, "application/merge-patch+json", &owners).await?;
-    api.patch(apply_path, APPLY, &object).await
+    Ok(api.patch(apply_path, APPLY, &object).await?)
 }
 
 /// The dry run of [`adopt_and_apply`]. It cannot store the owners, so it merges here and has the result validated.
@@ -296,20 +298,20 @@ async fn preview(
     resolved: &ResolvedDocument<'_>,
     adopted: &Value,
     object: &Value,
-) -> anyhow::Result<Value> {
+) -> failure::Result<Value> {
     let kind = resolved.builtin_kind().context("the kind is not built in")?;
     let schema = kind.schema().context("the kind has no schema")?;
     let now = jiff::Timestamp::now();
     let mut merged =
         skiff_api::apply::apply(&kind, schema, Some(adopted), object, &options.field_manager, true, "", now)
-            .map_err(|status| ApiError { code: status.code(), status: status.to_value() })?;
+            .map_err(|status| Error::from(Status::new(status.code(), &status.to_value())))?;
 
     skiff_types::meta::unset(&mut merged, "resourceVersion");
-    api.put(&format!("{}?dryRun=All&fieldValidation=Strict", resolved.target().path), &merged).await
+    Ok(api.put(&format!("{}?dryRun=All&fieldValidation=Strict", resolved.target().path), &merged).await?)
 }
 
 async fn read(api: &Api, resolved: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
-    resolved.target().read(api).await
+    Ok(resolved.target().read(api).await?)
 }
 
 /// Applies one object and returns the outcome.

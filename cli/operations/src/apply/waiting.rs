@@ -1,8 +1,7 @@
 //! The flags `--wait` and `--atomic` of `skiff apply`, and the objects that they cover.
 
-use crate::connection::encode;
 use crate::deploy::{Journal, SETTLE_TIME, Target, TargetKind, Waiter};
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, ResultExt as _, Selector};
 use skiff_console::progress::ProgressArgs;
 use skiff_json::Value;
 use skiff_reconcile::deploy::{Goal, reload};
@@ -72,7 +71,7 @@ impl WaitFlags {
                 !document["spec"]["replicas"].is_null() || before.as_ref().is_some_and(has_applied_replicas);
             journal.record(target, before, sets_replicas);
         }
-        journal.guard(&waiter, deploy, async { Ok(()) }).await
+        Ok(journal.guard(&waiter, deploy, async { Ok(()) }).await?)
     }
 }
 
@@ -94,19 +93,14 @@ async fn dependents(api: &Api, objects: &[Planned<'_>]) -> anyhow::Result<Vec<Ta
             targets().any(|target| target.namespace == *namespace && target.kind.is(kind) && target.name == name)
         };
         for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
-            let collection = format!("/apis/apps/v1/namespaces/{}/{}s", encode(namespace), kind.to_lowercase());
-            let list = match api.get(&collection).await {
-                Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => continue,
-                list => list?,
-            };
-
-            for workload in meta::list_at(&list, &["items"]) {
+            let collection = api.dynamic("apps/v1", &format!("{}s", kind.to_lowercase()), namespace);
+            for workload in &collection.list(&Selector::ALL).await.if_permitted()?.unwrap_or_default() {
                 let name = meta::name(workload);
                 let is_affected = reload::sources(workload).iter().any(|(kind, name)| is_in_files(kind, name));
                 if is_affected && !is_in_files(kind, name) {
                     found.push(Target {
                         label: format!("{}.apps/{name}", kind.to_lowercase()),
-                        path: format!("{collection}/{name}"),
+                        path: collection.path(name, &[]),
                         kind: TargetKind::BuiltIn(kind.into()),
                         namespace: namespace.clone(),
                         name: name.into(),

@@ -1,6 +1,7 @@
 //! Text layout for `skiff describe`: name-value columns, nested sections and small tables.
 
 use skiff_base::escape::Escape as _;
+use skiff_client::kinds::Event;
 use skiff_console::table::Table;
 use skiff_json::Value;
 use std::fmt::Write as _;
@@ -161,27 +162,23 @@ impl Page {
         self.table(&["Type", "Status", "Reason", "Message"], &list.iter().map(row).collect::<Vec<_>>());
     }
 
-    pub fn events(&mut self, events: &[Value]) {
+    pub fn events(&mut self, events: &[Event]) {
         if events.is_empty() {
             return self.line(0, "Events", "<none>");
         }
 
         self.section(0, "Events");
-        let row = |event: &Value| {
-            let source = if event["source"]["component"].is_string() {
-                &event["source"]["component"]
-            } else {
-                &event["reportingComponent"]
-            };
-            let count = event["count"].as_u64().unwrap_or(1).to_string();
-            vec![
-                format_value(&event["type"]),
-                format_value(&event["reason"]),
-                format_value(&event["lastTimestamp"]),
-                count,
-                format_value(source),
-                format_value(&event["message"]),
-            ]
+        let row = |event: &Event| {
+            let source = event.source.as_ref().and_then(|source| source.component.clone());
+            let cells = [
+                event.type_.clone(),
+                event.reason.clone(),
+                event.last_timestamp.as_ref().map(|time| time.0.to_string()),
+                Some(event.count.unwrap_or(1).to_string()),
+                source.or(event.reporting_component.clone()),
+                event.message.clone(),
+            ];
+            cells.map(|cell| format_value(&cell.unwrap_or_default().into())).to_vec()
         };
         let rows: Vec<Vec<String>> = events.iter().map(row).collect();
         self.table(&["Type", "Reason", "Last Seen", "Count", "From", "Message"], &rows);

@@ -1,6 +1,7 @@
 //! `skiff describe` layouts for common kinds.
 
 use super::page::{Page, format_value};
+use skiff_client::kinds::{EndpointSlice, Pod, PodExt as _, ResourceExt as _};
 use skiff_json::Value;
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -128,7 +129,7 @@ pub fn pod(page: &mut Page, pod: &Value) {
     }
 }
 
-pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
+pub fn node(page: &mut Page, node: &Value, pods: &[Pod]) {
     let spec = &node["spec"];
     let status = &node["status"];
     for taint in list(&spec["taints"]) {
@@ -147,13 +148,7 @@ pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
     page.pairs(0, "System Info", &status["nodeInfo"]);
 
     page.section(0, &format!("Pods ({})", pods.len()));
-    let row = |pod: &Value| {
-        vec![
-            format_value(&pod["metadata"]["namespace"]),
-            format_value(&pod["metadata"]["name"]),
-            format_value(&pod["status"]["phase"]),
-        ]
-    };
+    let row = |pod: &Pod| vec![pod.namespace().into(), pod.name().into(), pod.phase().to_string()];
     page.table(&["Namespace", "Name", "Status"], &pods.iter().map(row).collect::<Vec<_>>());
 }
 
@@ -191,7 +186,7 @@ pub fn workload(page: &mut Page, object: &Value) {
     page.conditions(&status["conditions"]);
 }
 
-pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
+pub fn service(page: &mut Page, service: &Value, slices: &[EndpointSlice]) {
     let spec = &service["spec"];
     page.pairs(0, "Selector", &spec["selector"]);
     page.line(0, "Type", &format_value(&spec["type"]));
@@ -211,13 +206,11 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
         page.line(0, "Port", &text);
     }
 
-    let is_ready = |endpoint: &&Value| endpoint["conditions"]["ready"] != false;
     let addresses: Vec<String> = slices
         .iter()
-        .flat_map(|slice| list(&slice["endpoints"]))
-        .filter(is_ready)
-        .flat_map(|endpoint| list(&endpoint["addresses"]))
-        .map(format_value)
+        .flat_map(|slice| slice.endpoints.iter().flatten())
+        .filter(|endpoint| endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false))
+        .flat_map(|endpoint| endpoint.addresses.clone())
         .collect();
     page.line(0, "Endpoints", if addresses.is_empty() { "<none>".into() } else { addresses.join(", ") }.as_str());
     page.line(0, "Session Affinity", &format_value(&spec["sessionAffinity"]));

@@ -1,12 +1,13 @@
 //! Tests cluster DNS, the `kubernetes` Service and pod-to-pod traffic from a temporary pod on every node.
 
 use super::nat::Placements;
-use super::report::{CONCURRENCY, DoctorReport, call_node};
+use super::report::{CONCURRENCY, DoctorReport, NODE_TIMEOUT, call_node};
+use crate::timeout::within;
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
-use skiff_client::{Api, ApiError};
-use skiff_json::Value;
-use skiff_node::diagnostics::probe_pods::{CheckResults, CreateResponse, Plan, TARGETS_MAX};
+use skiff_client::kinds::{Node, Service};
+use skiff_client::{Api, Error};
+use skiff_routes::checkup::{CREATE_POD, DELETE_POD, Plan, RUN_CHECKS, TARGETS_MAX};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
 
@@ -28,10 +29,9 @@ pub async fn run(api: &Api, nodes: &[&str], placements: &Placements, report: &mu
         }
     };
 
-    let route = format!("checkup/pods/{}", RandomState::new().hash_one(0) as u32);
+    let id = RandomState::new().hash_one(0) as u32;
     let created =
-        run_concurrently(nodes.iter().map(|node| call_node::<CreateResponse>(api, "PUT", node, &route, &Value::Null)))
-            .await;
+        run_concurrently(nodes.iter().map(|node| call_node(api, CREATE_POD.at((node.to_string(), id)), &()))).await;
     let mut pods: Vec<Pod<'_>> = Vec::new();
     for (node, created) in nodes.iter().zip(created) {
         match flatten(created) {
@@ -41,16 +41,18 @@ pub async fn run(api: &Api, nodes: &[&str], placements: &Placements, report: &mu
     }
 
     let peers: Vec<_> = (0..pods.len()).map(|index| ring_peers(&pods, index)).collect();
-    let plan = |peers: &Vec<(&str, IpAddr)>| {
-        skiff_json::json!(Plan { name: name.clone(), service, pods: peers.iter().map(|(_, ip)| *ip).collect() })
+    let plan = |peers: &Vec<(&str, IpAddr)>| Plan {
+        name: name.clone(),
+        service,
+        pods: peers.iter().map(|(_, ip)| *ip).collect(),
     };
     let plans: Vec<_> = peers.iter().map(plan).collect();
     let runs =
-        pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<CheckResults>(api, "POST", node, &route, plan));
+        pods.iter().zip(&plans).map(|((node, _), plan)| call_node(api, RUN_CHECKS.at((node.to_string(), id)), plan));
     let outcomes = run_concurrently(runs).await;
 
     // A probe pod that is not deleted expires.
-    run_concurrently(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
+    run_concurrently(pods.iter().map(|(node, _)| call_node(api, DELETE_POD.at((node.to_string(), id)), &()))).await;
 
     let earlier_faults = report.faults.len();
     let mut tested_nodes = 0;
@@ -80,19 +82,21 @@ async fn run_concurrently<T>(calls: impl Iterator<Item = impl Future<Output = T>
     futures_util::stream::iter(calls.collect::<Vec<_>>()).buffered(CONCURRENCY).collect().await
 }
 
-fn flatten<T>(response: anyhow::Result<Result<T, String>>) -> Result<T, String> {
-    response.map_err(|error| match error.downcast_ref::<ApiError>() {
-        Some(ApiError { code: 404, .. }) => "its agent is too old for this test".into(),
+fn flatten<T>(response: Result<Result<T, String>, Error>) -> Result<T, String> {
+    response.map_err(|error| match error {
+        Error::NotFound(_) => "its agent is too old for this test".into(),
         _ => format!("{error:#}"),
     })?
 }
 
 /// The DNS name and the address of the `kubernetes` Service.
 async fn targets(api: &Api, node: &str) -> anyhow::Result<(String, SocketAddr)> {
-    let config: Value = call_node(api, "GET", node, "configz", &Value::Null).await?;
+    let configs = api.all::<Node>().subresource("proxy/configz").raw();
+    let config = within(NODE_TIMEOUT, configs.get(node)).await?;
     let domain = config["kubeletconfig"]["clusterDomain"].as_str().context("the node reports no cluster domain")?;
-    let service = api.get("/api/v1/namespaces/default/services/kubernetes").await?;
-    let ip = service["spec"]["clusterIP"].as_str().context("the Service kubernetes has no address")?;
+
+    let service = api.namespaced::<Service>("default").get("kubernetes").await?;
+    let ip = service.spec.and_then(|spec| spec.cluster_ip).context("the Service kubernetes has no address")?;
     Ok((format!("kubernetes.default.svc.{domain}"), SocketAddr::new(ip.parse()?, 443)))
 }
 

@@ -10,24 +10,24 @@ mod virtual_ip;
 
 use crate::backups::BackupHealth;
 use crate::health::{self, Part};
+use crate::timeout::within;
 use crate::{debug, storage};
 use futures_util::StreamExt as _;
 use nat::Placements;
 use report::{CONCURRENCY, DoctorReport, call_node};
-use skiff_client::Api;
-use skiff_json::Value;
-use skiff_node::diagnostics::NodeDiagnostics;
+use skiff_client::kinds::{Node, ResourceExt as _};
+use skiff_client::{Api, Error, Selector};
+use skiff_routes::checkup::{NODE, NodeDiagnostics};
 use skiff_storage::status::{Health, size};
-use skiff_types::meta;
 use std::time::Duration;
 
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum clock skew: more than response latency, and less than tokens and certificates tolerate.
 const CLOCK_SKEW_MAX_MS: i64 = 5000;
 
-pub async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
-    let nodes = tokio::time::timeout(API_TIMEOUT, api.get("/api/v1/nodes")).await??;
-    Ok(meta::list_at(&nodes, &["items"]).iter().map(|node| meta::name(node).to_owned()).collect())
+pub async fn node_names(api: &Api) -> Result<Vec<String>, Error> {
+    let nodes = within(API_TIMEOUT, api.all::<Node>().list(&Selector::ALL)).await?;
+    Ok(nodes.iter().map(|node| node.name().to_owned()).collect())
 }
 
 /// Returns a summary of the checks that ran.
@@ -59,12 +59,12 @@ pub async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> 
         report.passed.push(summary);
     }
 
-    match debug::within(API_TIMEOUT, virtual_ip::settled(api)).await {
+    match within(API_TIMEOUT, virtual_ip::settled(api)).await {
         Ok(addresses) => virtual_ip::check(addresses, report),
         Err(error) => report.untested.push(format!("the virtual IP: {error:#}")),
     }
 
-    match debug::within(API_TIMEOUT, crate::backups::health(api)).await {
+    match within(API_TIMEOUT, crate::backups::health(api)).await {
         Ok(Some(BackupHealth { problem: Some(problem), .. })) => report.faults.push(problem),
         Ok(Some(_)) => {}
         Ok(None) => report.untested.push("backups: that needs the role cluster-admin and an upgraded server".into()),
@@ -91,7 +91,7 @@ pub async fn add_listed(api: &Api, report: &mut DoctorReport) {
 }
 
 async fn check_storage(api: &Api, report: &mut DoctorReport) {
-    let status = match debug::within(2 * API_TIMEOUT, storage::status_if_enabled(api)).await {
+    let status = match within(2 * API_TIMEOUT, storage::status_if_enabled(api)).await {
         Ok(Some(status)) => status,
         Ok(None) => return,
         Err(error) => return report.untested.push(format!("replicated storage: {error:#}")),
@@ -126,7 +126,7 @@ type Checkup = anyhow::Result<(NodeDiagnostics, i64)>;
 
 async fn placements(api: &Api, nodes: &[String], checkups: &[Checkup]) -> Placements {
     // Only administrators may list the servers. Without them, a server behind NAT is not recognized.
-    let servers = debug::within(API_TIMEOUT, api.members()).await.unwrap_or_default();
+    let servers = within(API_TIMEOUT, api.members()).await.unwrap_or_default();
     let of_node = |(node, checkup): (&String, &Checkup)| {
         let placement = checkup.as_ref().ok().and_then(|(checkup, _)| checkup.placement.clone());
         (node.clone(), (placement, servers.iter().any(|server| server.name == *node)))
@@ -135,7 +135,7 @@ async fn placements(api: &Api, nodes: &[String], checkups: &[Checkup]) -> Placem
 }
 
 async fn checkup(api: &Api, node: &str) -> Checkup {
-    let checkup: NodeDiagnostics = call_node(api, "GET", node, "checkup", &Value::Null).await?;
+    let checkup = call_node(api, NODE.at(node), &()).await?;
     Ok((checkup, jiff::Timestamp::now().as_millisecond()))
 }
 

@@ -1,17 +1,18 @@
 //! The findings of `skiff doctor`, and the requests that collect them from nodes.
 
 use crate::health;
-use anyhow::Context as _;
+use crate::timeout::within;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skiff_base::escape::Escape as _;
-use skiff_client::Api;
+use skiff_client::{Api, Error};
 use skiff_health::{Kind, Problem, Report, Severity, Subject};
-use skiff_json::Value;
+use skiff_routes::Route;
 use std::time::Duration;
 
 /// The number of nodes queried concurrently.
 pub const CONCURRENCY: usize = 16;
-const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct DoctorReport {
@@ -67,18 +68,13 @@ impl DoctorReport {
     }
 }
 
-/// Calls a route of a node's agent. A null `body` sends none.
-pub async fn call_node<T: DeserializeOwned>(
+/// Calls a route of a node's agent.
+pub async fn call_node<Q: Serialize, R: DeserializeOwned>(
     api: &Api,
-    method: &str,
-    node: &str,
-    route: &str,
-    body: &Value,
-) -> anyhow::Result<T> {
-    let (media, body) = if body.is_null() { ("", String::new()) } else { ("application/json", body.to_string()) };
-    let path = format!("/api/v1/nodes/{node}/proxy/{route}");
-    let response = tokio::time::timeout(NODE_TIMEOUT, api.call(method, &path, media, body.into())).await;
-    Ok(skiff_json::from_value(response.context("no response within a minute")??)?)
+    route: Route<Q, R>,
+    request: &Q,
+) -> Result<R, Error> {
+    within(NODE_TIMEOUT, api.request(&route, request)).await
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use super::report::DoctorReport;
 use crate::polling::Poller;
 use skiff_client::Api;
-use skiff_client::addresses::{ClusterAddresses, VirtualIpStatus};
 use skiff_health_controller::network;
+use skiff_routes::addresses::{ClusterAddresses, VirtualIpStatus};
 use std::time::Duration;
 
 const MOVE_TIME: Duration = Duration::from_secs(3);

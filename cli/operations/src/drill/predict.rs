@@ -84,7 +84,7 @@ pub struct Row {
     /// The uid of its controller.
     pub(super) owner: String,
     /// It has a replicated volume, so it moves only if its node loses Ceph too.
-    pub(super) is_replicated: bool,
+    pub is_replicated: bool,
     pub outcome: PodOutcome,
 }
 
@@ -94,7 +94,7 @@ pub async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
 }
 
 /// Simulates the scheduler's decisions for the node's pods after its loss.
-pub(super) fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
+pub fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
     cluster.suspect(node)?;
     let own_timeout = cluster.view.nodes.get(&Key::new("", node)).and_then(|node| suspicion::timeout_of(node)?.ok());
     let spare_after = own_timeout.unwrap_or(suspicion::TIMEOUT_MIN) + SPARE_GRACE;

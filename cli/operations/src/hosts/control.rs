@@ -2,14 +2,15 @@
 
 use super::host::Host;
 use super::layout::Place;
-use crate::debug::in_time;
-use crate::objects::{is_ready, items};
 use crate::service::layout::Role;
+use crate::timeout::in_time;
 use anyhow::{Context as _, ensure};
 use jiff::SignedDuration;
-use skiff_client::Api;
+use skiff_client::kinds::{Node, NodeExt as _, ResourceExt as _, Secret, decode};
+use skiff_client::{Api, Selector};
 use skiff_identity::Token;
-use skiff_json::{Value, json};
+use skiff_json::Value;
+use skiff_routes::members::{self, Liveness};
 use skiff_types::keys::WIREGUARD_KEY;
 use skiff_types::meta;
 use std::net::{IpAddr, SocketAddr};
@@ -34,7 +35,7 @@ impl Control<'_> {
                 let run = async |arguments: &str| host.session.run(&format!("{command} {arguments} -o json")).await;
                 let servers = skiff_json::from_str(&run("member ls").await?).context("reading the servers")?;
                 let nodes: Value = skiff_json::from_str(&run("get nodes").await?).context("reading the nodes")?;
-                Ok(State { servers, nodes: items(&nodes).cloned().collect() })
+                Ok(State { servers, nodes: meta::list_at(&nodes, &["items"]).iter().map(decode).collect() })
             }
         }
     }
@@ -59,8 +60,7 @@ impl Control<'_> {
     pub async fn revoke(&self, Token { id, .. }: &Token) -> anyhow::Result<()> {
         match self {
             Control::Api(api) => {
-                let path = format!("/api/v1/namespaces/kube-system/secrets/bootstrap-token-{id}");
-                api.delete(&path, &json!({})).await.map(drop)
+                Ok(api.namespaced::<Secret>("kube-system").delete(&format!("bootstrap-token-{id}")).await?)
             }
             Control::Server { host, command } => {
                 host.session.run(&format!("{command} token delete {id}")).await.map(drop)
@@ -73,19 +73,19 @@ impl Control<'_> {
 #[derive(Clone, Debug, serde::Deserialize)]
 pub struct Server {
     pub name: String,
-    pub role: String,
+    pub role: members::Role,
     /// `address:port`.
     pub api: String,
-    pub status: String,
+    pub status: Liveness,
 }
 
 impl Server {
     pub fn is_voter(&self) -> bool {
-        self.role != "learner"
+        self.role != members::Role::Learner
     }
 
     pub fn is_up(&self) -> bool {
-        self.status != "down"
+        self.status != Liveness::Down
     }
 
     pub fn address(&self) -> Option<SocketAddr> {
@@ -97,7 +97,7 @@ impl Server {
 #[derive(Debug, Default)]
 pub struct State {
     pub servers: Vec<Server>,
-    pub nodes: Vec<Value>,
+    pub nodes: Vec<Node>,
 }
 
 impl State {
@@ -111,26 +111,26 @@ impl State {
         });
         let servers: Vec<_> = servers.collect();
         ensure!(
-            servers.iter().any(|server| server.role == "leader"),
+            servers.iter().any(|server| server.role == members::Role::Leader),
             "the cluster has no quorum; start its servers, or run `skiff recover` on one of them"
         );
 
-        let nodes = in_time(api.get("/api/v1/nodes")).await.context("listing the nodes")?;
-        Ok(State { servers, nodes: items(&nodes).cloned().collect() })
+        let nodes = in_time(api.all().list(&Selector::ALL)).await.context("listing the nodes")?;
+        Ok(State { servers, nodes })
     }
 
     pub fn server(&self, name: &str) -> Option<&Server> {
         self.servers.iter().find(|server| server.name == name)
     }
 
-    pub fn node(&self, name: &str) -> Option<&Value> {
-        self.nodes.iter().find(|node| meta::name(node) == name)
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.name() == name)
     }
 
     /// Sorted, and each once.
     pub fn names(&self) -> Vec<&str> {
         let servers = self.servers.iter().map(|server| server.name.as_str());
-        let mut names: Vec<_> = servers.chain(self.nodes.iter().map(meta::name)).collect();
+        let mut names: Vec<_> = servers.chain(self.nodes.iter().map(Node::name)).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -142,11 +142,8 @@ impl State {
 
     /// A machine's addresses of a Node's address type, such as `ExternalIP`.
     pub fn addresses(&self, name: &str, kind: &str) -> Vec<IpAddr> {
-        let addresses = self.node(name).into_iter().flat_map(|node| meta::list_at(node, &["status", "addresses"]));
-        addresses
-            .filter(|entry| entry["type"] == kind)
-            .filter_map(|entry| entry["address"].as_str()?.parse().ok())
-            .collect()
+        let addresses = self.node(name).and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
+        addresses.filter(|entry| entry.type_ == kind).filter_map(|entry| entry.address.parse().ok()).collect()
     }
 
     /// A server's advertised address and, behind NAT, the one that its neighbours may need.
@@ -167,7 +164,7 @@ impl State {
     }
 
     pub fn uses_wireguard(&self) -> bool {
-        self.nodes.iter().any(|node| is_ready(node) && meta::annotation(node, WIREGUARD_KEY).is_some())
+        self.nodes.iter().any(|node| node.is_ready() && node.annotation(WIREGUARD_KEY).is_some())
     }
 
     /// One line about the size of the cluster, and one about its availability if a server's loss would stop it.

@@ -202,7 +202,7 @@ fn convert(root: &Command, name: &str, arg: &Arg, value: &Value) -> anyhow::Resu
 }
 
 /// Flags that are given once, with a comma-separated list.
-const COMMA_LISTS: [&str; 6] =
+pub const COMMA_LISTS: [&str; 6] =
     ["cluster_cidr", "service_cidr", "eviction_hard", "eviction_soft", "eviction_soft_grace_period", "system_reserved"];
 
 fn scalar(value: &Value) -> anyhow::Result<String> {

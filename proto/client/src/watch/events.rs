@@ -151,7 +151,7 @@ impl Session {
     async fn next(&mut self, endpoint: &Endpoint) -> Result<Option<Event>> {
         let body = match &mut self.body {
             Some(body) => body,
-            None => self.body.insert(endpoint.api.open_stream(&self.url, "application/json").await?),
+            None => self.body.insert(endpoint.api.stream(&self.url, "application/json").await?),
         };
 
         let mut searched = 0;

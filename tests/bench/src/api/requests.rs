@@ -29,9 +29,9 @@ impl PodRequests {
         // Pods are rejected until this account exists. A conflict means that a controller was faster.
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         if let Err(error) = api.post(&format!("/api/v1/namespaces/{namespace}/serviceaccounts"), &account).await
-            && error.downcast_ref::<skiff_client::ApiError>().is_none_or(|error| error.code != 409)
+            && error.status().is_none_or(|status| status.code != 409)
         {
-            return Err(error);
+            return Err(error.into());
         }
         Ok(PodRequests { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
     }

@@ -78,7 +78,7 @@ pub async fn each<T: Send + Sync>(
 
 async fn send(line: &mut ApiConnection, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
     let media = if method == "PATCH" { STRATEGIC } else { "application/json" };
-    line.call(method, path, media, body.to_string().into()).await
+    Ok(line.call(method, path, media, body.to_string().into()).await?)
 }
 
 /// Sends a strategic merge patch on an open connection.

@@ -191,7 +191,7 @@ impl ScaleRun {
         })
         .await?;
         let list = self.server.api.get("/api/v1/nodes").await?;
-        let ready = skiff_operations::objects::items(&list).filter(|n| skiff_operations::objects::is_ready(n)).count();
+        let ready = crate::json::items(&list).filter(|n| crate::json::is_ready(n)).count();
         let received_mb = self.counts().bytes.load(Ordering::Relaxed) as f64 / 1e6;
         let suspected = self.counts().suspected.load(Ordering::Relaxed);
         table.figure("connect_s", begun.elapsed().as_secs_f64());
@@ -205,7 +205,7 @@ impl ScaleRun {
 
     async fn sums(api: &Api) -> anyhow::Result<DeploymentTotals> {
         let list = api.get(&format!("{NAMESPACE}/deployments")).await?;
-        Ok(load::sums(skiff_operations::objects::items(&list)))
+        Ok(load::sums(crate::json::items(&list)))
     }
 
     async fn pods(&mut self, table: &mut ResultTable) -> anyhow::Result<()> {
@@ -245,8 +245,7 @@ impl ScaleRun {
     /// Measures the latency from a pod update to its node.
     async fn probes(&mut self, table: &mut ResultTable) -> anyhow::Result<()> {
         let list = self.server.api.get(&format!("/api/v1/namespaces/default/pods?limit={PROBES}")).await?;
-        let names: Vec<_> =
-            skiff_operations::objects::items(&list).filter_map(|p| p["metadata"]["name"].as_str()).collect();
+        let names: Vec<_> = crate::json::items(&list).filter_map(|p| p["metadata"]["name"].as_str()).collect();
         let mut line = self.server.api.open_connection().await?;
         let (mut acknowledged, mut received) = (Samples::default(), Samples::default());
         let started = Instant::now();

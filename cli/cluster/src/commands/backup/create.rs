@@ -1,20 +1,17 @@
 //! `skiff backup create`: writes a backup to a file, or has a server write one.
 
 use crate::machine::Machine;
-use crate::restore::coverage;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::TryStreamExt as _;
 use http_body_util::BodyExt as _;
-use skiff_backup::{
-    Backup, Digesting, Export, GoodCopy, Identities, NewFile, Recipient, SparingFile, VolumeCopy, encrypt,
-};
-use skiff_client::Api;
+use skiff_backup::{Backup, Digesting, Identities, NewFile, Recipient, SparingFile, VolumeCopy, encrypt};
+use skiff_client::{Api, ResultExt as _};
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::backups::explain;
 use skiff_operations::connection::ClusterArgs;
-use skiff_server::backup::{ARCHIVE, EXPORTED, NOW};
+use skiff_restore::coverage;
+use skiff_routes::backup::{ARCHIVE, Contents, EXPORTED, Export, GoodCopy, NOW};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
@@ -53,8 +50,10 @@ pub async fn run(args: CreateArgs, machine: &dyn Machine) -> anyhow::Result<()> 
     let dir = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
     let new_file = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
     let step = args.progress.step(format!("receiving the backup from {}", api.host()));
-    let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
-    let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
+    let body = api
+        .request_stream(&ARCHIVE, &Contents { images: args.images, volumes: args.volumes })
+        .await
+        .map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
 
     let (backup, sha256) = tokio::task::block_in_place(|| {
@@ -111,11 +110,9 @@ async fn report_export(
         volumes: consistent.map(|volume| volume.name.clone()).collect(),
     };
 
-    match api.post(EXPORTED, &skiff_json::to_value(&export)?).await {
-        // An older server counts no such backup.
-        Err(error) if skiff_operations::errors::is_missing(&error) => Ok(()),
-        result => result.map(drop),
-    }
+    // An older server counts no such backup.
+    api.request(&EXPORTED, &export).await.if_found()?;
+    Ok(())
 }
 
 fn warn_inconsistent(volume: impl std::fmt::Display) {
@@ -124,23 +121,16 @@ fn warn_inconsistent(volume: impl std::fmt::Display) {
 
 async fn create_on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let step = progress.step(format!("waiting for {} to take a backup", api.host()));
-    let response = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
+    let taken = api.request(&NOW, &()).await.map_err(explain)?;
     drop(step);
 
-    outln!(
-        "wrote {} on {}",
-        response["path"].as_str().unwrap_or_default(),
-        response["server"].as_str().unwrap_or_default()
-    );
-    for volume in response["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
-        warn_inconsistent(volume);
-    }
-
-    if let Some(url) = response["url"].as_str() {
+    outln!("wrote {} on {}", taken.path, taken.server);
+    taken.torn.iter().for_each(warn_inconsistent);
+    if let Some(url) = taken.url {
         eprintln!("copied it to {url}, and read it back");
     }
-    coverage::print(response["gaps"].as_array().into_iter().flatten().filter_map(|gap| Some(gap.as_str()?.to_owned())));
-    response["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
+    coverage::print(taken.gaps);
+    taken.warning.map_or(Ok(()), |failure| bail!("{failure}"))
 }
 
 /// Copies what is read to `output`, and keeps the errors of both, which are not faults of the archive.

@@ -1,8 +1,7 @@
 //! `skiff backup keygen`: creates the key pair for encrypted backups.
 
 use anyhow::Context as _;
-use futures_util::TryStreamExt as _;
-use http_body_util::BodyExt as _;
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 

@@ -1,15 +1,15 @@
 //! `skiff backup list`: the backups of the servers, of a folder or of a bucket.
 
-use crate::restore::coverage;
-use crate::restore::s3::S3Args;
 use anyhow::{Context as _, ensure};
-use skiff_backup::{ClusterStatus, Stored};
+use skiff_backup::Stored;
 use skiff_console::print::JsonArgs;
 use skiff_console::table::{Column, Table};
 use skiff_console::units::binary_bytes;
 use skiff_operations::backups::explain;
 use skiff_operations::connection::ClusterArgs;
-use skiff_server::backup::{BUCKET, STATUS};
+use skiff_restore::coverage;
+use skiff_restore::s3::S3Args;
+use skiff_routes::backup::{BUCKET, STATUS};
 use std::collections::BTreeMap;
 
 /// List the backups of the cluster's servers and of their bucket, oldest first
@@ -54,14 +54,14 @@ fn table(backups: &[Stored]) -> String {
 
 async fn list_cluster_backups(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let api = cluster.api()?;
-    let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
+    let status = api.request(&STATUS, &()).await.map_err(explain)?;
     if let Some(problem) = status.problem() {
         eprintln!("warning: {problem}");
     }
     let retained: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
     let mut backups: Vec<_> = status.servers.iter().flat_map(|server| server.files.clone()).collect();
-    match api.get(BUCKET).await {
-        Ok(objects) => backups.extend(skiff_json::from_value::<Vec<Stored>>(objects)?),
+    match api.request(&BUCKET, &()).await {
+        Ok(objects) => backups.extend(objects),
         Err(error) => eprintln!("warning: {error:#}"),
     }
 
@@ -79,6 +79,6 @@ async fn list_cluster_backups(cluster: &ClusterArgs) -> anyhow::Result<Vec<Store
         }
     }
 
-    coverage::print(status.gaps());
+    coverage::print(skiff_backup::schedule_gaps(&status));
     Ok(backups)
 }

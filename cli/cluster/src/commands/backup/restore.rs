@@ -1,10 +1,10 @@
 //! `skiff backup restore`: restores a part of a running cluster, or a server's data directory.
 
 use crate::machine::Machine;
-use crate::restore::data_dir::DataDirRestore;
-use crate::restore::live;
-use crate::restore::source::SourceArgs;
 use anyhow::ensure;
+use skiff_restore::data_dir::DataDirRestore;
+use skiff_restore::live;
+use skiff_restore::source::SourceArgs;
 use std::path::PathBuf;
 
 /// Restore a volume, a namespace or the whole cluster; existing data is moved aside
@@ -40,7 +40,7 @@ pub async fn run(args: RestoreArgs, machine: &dyn Machine) -> anyhow::Result<()>
             !args.volumes_only && args.node.is_none() && args.data_dir.is_none(),
             "--volumes-only, --node and --data-dir do not apply to a running cluster; choose a node with --to"
         );
-        return live::run(&args.live, &args.volume, &args.source).await;
+        return live::run(&args.live, &args.volume, args.source).await;
     }
     ensure!(
         !args.live.is_used(),

@@ -1,12 +1,14 @@
 //! `skiff backup verify`: reads a whole backup and describes it.
 
 use crate::machine::Machine;
-use crate::restore::data::Data;
-use crate::restore::source::{SourceArgs, TemporaryDir};
-use crate::restore::{coverage, unlisted};
 use anyhow::Context as _;
-use skiff_backup::{Backup, REPOSITORIES, SNAPSHOT, Snapshot, VolumeCopy};
+use skiff_backup::{Backup, REPOSITORIES, SNAPSHOT, Snapshot, StoreSnapshot, VolumeCopy};
+use skiff_client::Api;
 use skiff_console::print::JsonArgs;
+use skiff_operations::connection::KubeconfigArgs;
+use skiff_restore::data::Data;
+use skiff_restore::source::{SourceArgs, TemporaryDir};
+use skiff_restore::{coverage, unlisted};
 
 /// Check that a backup is complete and intact, and show what it holds
 #[derive(clap::Args, Debug)]
@@ -15,19 +17,24 @@ pub struct VerifyArgs {
     output: JsonArgs,
     #[command(flatten)]
     source: SourceArgs,
+    #[command(flatten)]
+    cluster: KubeconfigArgs,
 }
 
-pub async fn run(args: VerifyArgs, machine: &dyn Machine) -> anyhow::Result<()> {
+pub async fn run(mut args: VerifyArgs, machine: &dyn Machine) -> anyhow::Result<()> {
+    args.source.locate(|| Api::load(&args.cluster.source())).await?;
+
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let mut backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
-    let store = skiff_store::snapshot_status(&dir.0.join(SNAPSHOT))?;
+    let store = StoreSnapshot::read(&dir.0.join(SNAPSHOT))?;
     let has_images = verify_snapshots(&Data { source: &args.source, backup: &backup, dir: &dir.0 })?;
 
     let mut json = skiff_json::to_value(&backup)?;
     json["revision"] = store.revision.into();
-    json["keys"] = store.keys.into();
+    json["keys"] = store.keys.len().into();
     args.output.print(&json, || describe(&backup, &store, has_images))?;
-    coverage::print_file(&backup, &args.source.file, &machine.name()?)?;
+    let keeper = args.source.server.map_or_else(|| machine.name(), |folder| Ok(folder.server))?;
+    coverage::print_file(&backup, &args.source.file, &keeper)?;
     unlisted::add_folders(&mut backup, &dir.0, None)
 }
 
@@ -53,12 +60,12 @@ fn verify_snapshots(data: &Data) -> anyhow::Result<bool> {
     }
 }
 
-fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::SnapshotStatus, has_images: bool) -> String {
+fn describe(Backup { manifest, summary }: &Backup, store: &StoreSnapshot, has_images: bool) -> String {
     let images = if manifest.contents.images || has_images { "included" } else { "not included" };
     let mut lines = vec![
         format!("created   {:.0} on {}", manifest.created, manifest.server),
         format!("release   {} (backup format {})", manifest.version, manifest.format),
-        format!("store     {} keys at revision {}", store.keys, store.revision),
+        format!("store     {} keys at revision {}", store.keys.len(), store.revision),
         format!("images    {}, {images}", summary.images.len()),
     ];
 

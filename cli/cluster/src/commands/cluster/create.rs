@@ -113,7 +113,7 @@ async fn plan<'a>(
     let roles = layout::roles(&places, options.servers.map(usize::from), has_virtual_ip)?;
     let mut machines = machine::prepare(hosts, facts, targets, &roles, &options.install).await?;
     choose_overlay(&mut machines, founder, &places);
-    if machines[founder].setting("overlay").is_none_or(|overlay| overlay != "wireguard") {
+    if !machines[founder].uses_wireguard() {
         options.install.ensure_no_nat(&places)?;
     }
     machine::warn_of_versions(&machines, &machines[founder].program.version);
@@ -161,7 +161,7 @@ fn choose_overlay(machines: &mut [Machine], founder: usize, places: &[Place]) {
     let is_scattered = layout::is_scattered(places);
     let first = &mut machines[founder];
     let is_chosen = is_scattered && first.facts.joined.is_none() && first.default_to_wireguard();
-    let uses_wireguard = first.setting("overlay").is_some_and(|overlay| overlay == "wireguard");
+    let uses_wireguard = first.uses_wireguard();
 
     if let Some(address) = first.facts.translated_from.filter(|_| is_scattered && !places[founder].is_exposed()) {
         let label = &first.host.label;

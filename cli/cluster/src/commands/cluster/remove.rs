@@ -343,7 +343,12 @@ mod tests {
         ] {
             let server = |(index, text): (usize, &str)| {
                 let (role, status) = text.split_once(':').unwrap();
-                Server { name: format!("s{index}"), role: role.into(), api: String::new(), status: status.into() }
+                Server {
+                    name: format!("s{index}"),
+                    role: skiff_json::from_value(role.into()).unwrap(),
+                    api: String::new(),
+                    status: skiff_json::from_value(status.into()).unwrap(),
+                }
             };
             let list: Vec<_> = servers.split(' ').enumerate().map(server).collect();
 

@@ -82,9 +82,9 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use super::predict::plan;
     use super::*;
     use skiff_json::json;
+    use skiff_operations::drill::predict::plan;
     use skiff_operations::whatif::WhatIf;
     use skiff_view::Resource;
 

@@ -61,6 +61,7 @@ impl Output {
         store: &ImageStore,
         image: &ImageRecord,
         names: &[String],
+        destination: &dyn Fn(&str) -> anyhow::Result<push::Destination>,
         progress: ProgressArgs,
     ) -> anyhow::Result<()> {
         match self {
@@ -77,7 +78,7 @@ impl Output {
             Output::Registry => {
                 ensure!(!names.is_empty(), "pushing to a registry needs a name: -t REGISTRY/NAME:TAG");
                 for name in names {
-                    push::send(store, &image.manifest, name, &push::read_docker_config(None)?, progress).await?;
+                    destination(name)?.push(store, &image.manifest).await?;
                     eprintln!("pushed {name} ({})", image.manifest);
                 }
             }

@@ -4,13 +4,14 @@ use crate::local_cluster::LocalCluster;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use skiff_client::Api;
+use skiff_client::kinds::{Deployment, EndpointSlice, Pod, PodExt as _, ResourceExt as _};
+use skiff_client::{Api, Patch, Selector};
 use skiff_json::Value;
-use skiff_operations::objects::{is_ready, items};
 use skiff_operations::polling::Poller;
+use skiff_types::meta;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const NAMESPACE: &str = "/api/v1/namespaces/default";
+const NAMESPACE: &str = "default";
 
 pub struct DemoClient<'a> {
     pub cluster: &'a LocalCluster,
@@ -33,51 +34,51 @@ impl<'a> DemoClient<'a> {
     pub async fn apply(&self, yaml: &str) -> anyhow::Result<()> {
         for document in yaml.split("\n---\n") {
             let object: Value = serde_yaml::from_str(document)?;
-            let api_version = object["apiVersion"].as_str().unwrap_or_default();
+            let api_version = meta::api_version(&object);
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-            let kind = object["kind"].as_str().unwrap_or_default();
+            let kind = meta::kind(&object);
             let kind = skiff_api::kinds::by_kind(group, version, kind).with_context(|| format!("no kind {kind}"))?;
-            let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{api_version}") };
-            let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            let path = format!("{base}/namespaces/default/{}/{name}?fieldManager=skiff&force=true", kind.plural);
-            self.api.patch(&path, "application/apply-patch+yaml", &object).await?;
+            self.api.dynamic(api_version, &kind.plural, NAMESPACE).apply(meta::name(&object), "skiff", &object).await?;
         }
         Ok(())
     }
 
-    pub async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Value>> {
-        let list = self.api.get(&format!("{NAMESPACE}/pods?labelSelector={selector}")).await?;
-        Ok(items(&list).cloned().collect())
+    pub async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Pod>> {
+        Ok(self.api.namespaced(NAMESPACE).list(&Selector::labels(selector)).await?)
     }
 
-    pub async fn pod(&self, name: &str) -> anyhow::Result<Value> {
-        self.api.get(&format!("{NAMESPACE}/pods/{name}")).await
+    pub async fn pod(&self, name: &str) -> anyhow::Result<Pod> {
+        Ok(self.api.namespaced(NAMESPACE).get(name).await?)
     }
 
-    pub async fn deployment(&self) -> anyhow::Result<Value> {
-        self.api.get("/apis/apps/v1/namespaces/default/deployments/web").await
+    /// Whether `web` has this many pods, which are all available and of its newest version.
+    pub async fn is_rolled_out(&self, replicas: i32) -> anyhow::Result<bool> {
+        let deployment = self.api.namespaced::<Deployment>(NAMESPACE).get("web").await?;
+        let status = deployment.status.unwrap_or_default();
+        let counts = [status.updated_replicas, status.available_replicas, status.replicas];
+        Ok(status.observed_generation == deployment.metadata.generation && counts == [Some(replicas); 3])
     }
 
     pub async fn patch_deployment(&self, patch: Value) -> anyhow::Result<()> {
-        let path = "/apis/apps/v1/namespaces/default/deployments/web";
-        self.api.patch(path, "application/strategic-merge-patch+json", &patch).await.map(drop)
+        self.api.namespaced::<Deployment>(NAMESPACE).patch("web", Patch::Strategic(&patch)).await?;
+        Ok(())
     }
 
     /// Returns the `web` pods that are Ready and not terminating.
-    pub async fn ready_web(&self) -> anyhow::Result<Vec<Value>> {
-        let pods = self.pods("app%3Dweb").await?;
-        Ok(pods.into_iter().filter(|pod| is_ready(pod) && pod["metadata"]["deletionTimestamp"].is_null()).collect())
+    pub async fn ready_web(&self) -> anyhow::Result<Vec<Pod>> {
+        Ok(self.pods("app=web").await?.into_iter().filter(|pod| pod.is_ready() && !pod.is_being_deleted()).collect())
     }
 
     /// Returns the nodes with ready endpoints of the Service, and the newest slice's revision. The list revision would
     /// not do, because nodes receive only revisions that concern them.
     pub async fn endpoint_nodes(&self) -> anyhow::Result<(Vec<String>, u64)> {
-        let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dweb";
-        let slices = self.api.get(path).await?;
-        let endpoints = items(&slices).flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
-        let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
-        let nodes = ready.filter_map(|endpoint| endpoint["nodeName"].as_str().map(str::to_owned)).collect();
-        let revisions = items(&slices).filter_map(|slice| slice["metadata"]["resourceVersion"].as_str()?.parse().ok());
+        let selector = Selector::labels("kubernetes.io/service-name=web");
+        let slices = self.api.namespaced::<EndpointSlice>(NAMESPACE).list(&selector).await?;
+        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        let ready =
+            endpoints.filter(|endpoint| endpoint.conditions.as_ref().is_some_and(|state| state.ready == Some(true)));
+        let nodes = ready.filter_map(|endpoint| endpoint.node_name.clone()).collect();
+        let revisions = slices.iter().filter_map(|slice| slice.resource_version().parse().ok());
         Ok((nodes, revisions.max().context("the Service has no slices")?))
     }
 
@@ -97,9 +98,10 @@ impl<'a> DemoClient<'a> {
 
     /// A pod's log so far.
     pub async fn log(&self, pod: &str) -> anyhow::Result<String> {
+        let path = self.api.namespaced::<Pod>(NAMESPACE).subresource("log").path(pod, &[]);
         let poller = Poller::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
-            let response = self.api.send("GET", &format!("{NAMESPACE}/pods/{pod}/log"), "", Bytes::new()).await;
+            let response = self.api.send("GET", &path, "", Bytes::new()).await;
             let problem = match response {
                 Ok(response) if response.status().is_success() => {
                     let bytes = response.into_body().collect().await?.to_bytes();

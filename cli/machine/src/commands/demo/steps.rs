@@ -6,9 +6,10 @@ use super::report::{DemoReport, step};
 use super::traffic::{CLIENTS, INGRESS_CLIENT, between, through_ingress};
 use super::writer::Writer;
 use nix::sys::signal::Signal;
-use skiff_json::{Value, json};
+use skiff_client::Selector;
+use skiff_client::kinds::{ConfigMap, Job, Pod, PodExt as _, ResourceExt as _};
+use skiff_json::json;
 use skiff_local::Direction;
-use skiff_operations::objects::{is_ready, items};
 use skiff_types::fencing::LEASED;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -20,8 +21,8 @@ const LOST_NODE: &str = "a3";
 const QUEUE: &str = "queue-0";
 /// The maximum time for an in-flight request to fail.
 const REQUEST_TIMEOUT_MS: u64 = 1000;
-fn count_distinct<'a>(nodes: impl Iterator<Item = &'a Value>) -> u64 {
-    nodes.map(|node| node.as_str().unwrap_or_default()).collect::<std::collections::BTreeSet<_>>().len() as u64
+fn count_distinct(values: impl Iterator<Item = impl Ord>) -> u64 {
+    values.collect::<std::collections::BTreeSet<_>>().len() as u64
 }
 
 pub async fn deploy(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
@@ -38,11 +39,7 @@ pub async fn deploy(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::R
     report.time("Deployment of 3 Ready (image fetched by every node)", elapsed, None);
 
     let pods = demo.ready_web().await?;
-    report.exactly(
-        "nodes that the 3 pods are spread over",
-        count_distinct(pods.iter().map(|pod| &pod["spec"]["nodeName"])),
-        3,
-    );
+    report.exactly("nodes that the 3 pods are spread over", count_distinct(pods.iter().map(Pod::node_name)), 3);
     Ok(())
 }
 
@@ -51,7 +48,7 @@ pub async fn start_traffic(demo: &DemoClient<'_>, report: &mut DemoReport) -> an
     demo.apply(include_str!("../../../../../manifests/demo/clients.yaml")).await?;
     demo.apply(include_str!("ingress.yaml")).await?;
     for client in CLIENTS.into_iter().chain([INGRESS_CLIENT]) {
-        demo.until("the client is running", TIMEOUT, || async { Ok(is_ready(&demo.pod(client).await?)) }).await?;
+        demo.until("the client is running", TIMEOUT, || async { Ok(demo.pod(client).await?.is_ready()) }).await?;
     }
 
     let start_ms = now_ms();
@@ -95,17 +92,10 @@ pub async fn roll_out(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow:
     let patch = json!({"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "VERSION", "value": "2"}]}]}}}});
     demo.patch_deployment(patch).await?;
 
-    let is_rolled_out = || async {
-        let deployment = demo.deployment().await?;
-        let status = &deployment["status"];
-        let is_complete = |field: &str| status[field] == 6;
-        let is_observed = status["observedGeneration"] == deployment["metadata"]["generation"];
-        Ok(is_observed && is_complete("updatedReplicas") && is_complete("availableReplicas") && is_complete("replicas"))
-    };
-    let elapsed = demo.until("all 6 pods run version 2", TIMEOUT, is_rolled_out).await?;
+    let elapsed = demo.until("all 6 pods run version 2", TIMEOUT, || demo.is_rolled_out(6)).await?;
     report.time("rolled out to 6 new pods", elapsed, None);
 
-    demo.until("the old pods are gone", TIMEOUT, || async { Ok(demo.pods("app%3Dweb").await?.len() == 6) }).await?;
+    demo.until("the old pods are gone", TIMEOUT, || async { Ok(demo.pods("app=web").await?.len() == 6) }).await?;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let traffic = between(demo, start_ms, now_ms()).await?;
     report_failures(report, "requests failed during the rollout", &traffic);
@@ -132,9 +122,8 @@ pub async fn kill_leader(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyh
 
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let acknowledged = writer.finish().await?;
-    let list = demo.api.get("/api/v1/namespaces/default/configmaps").await?;
-    let stored_names: std::collections::BTreeSet<_> =
-        items(&list).filter_map(|object| object["metadata"]["name"].as_str()).collect();
+    let list = demo.api.namespaced::<ConfigMap>("default").list(&Selector::ALL).await?;
+    let stored_names: std::collections::BTreeSet<_> = list.iter().map(ConfigMap::name).collect();
     let lost = acknowledged.iter().filter(|write| !stored_names.contains(write.name.as_str())).count();
     report.count("writes acknowledged around the kill", acknowledged.len() as u64);
     report.exactly("acknowledged writes lost", lost as u64, 0);
@@ -145,20 +134,24 @@ pub async fn kill_leader(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyh
     Ok(())
 }
 
-fn is_on_lost_node(pod: &Value) -> bool {
-    pod["spec"]["nodeName"] == LOST_NODE
+fn is_on_lost_node(pod: &Pod) -> bool {
+    pod.node_name() == Some(LOST_NODE)
+}
+
+fn restart_count(pod: &Pod) -> u64 {
+    pod.container_statuses().first().map_or(0, |status| status.restart_count.unsigned_abs().into())
 }
 
 /// Runs a Job to completion.
 pub async fn run_job(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("a Job of three pods, two at a time");
     demo.apply(include_str!("../../../../../manifests/demo/job.yaml")).await?;
-    let job = || demo.api.get("/apis/batch/v1/namespaces/default/jobs/once");
-    let is_complete = || async { Ok(job().await?["status"]["completionTime"].is_string()) };
+    let jobs = demo.api.namespaced::<Job>("default");
+    let status = || async { anyhow::Ok(jobs.get("once").await?.status.unwrap_or_default()) };
+    let is_complete = || async { Ok(status().await?.completion_time.is_some()) };
     let elapsed = demo.until("the Job is complete", TIMEOUT, is_complete).await?;
     report.time("the Job is complete", elapsed, None);
-    let status = job().await?["status"].clone();
-    report.exactly("Job pods that succeeded", status["succeeded"].as_u64().unwrap_or(0), 3);
+    report.exactly("Job pods that succeeded", status().await?.succeeded.unwrap_or(0).try_into()?, 3);
     Ok(())
 }
 
@@ -175,21 +168,19 @@ pub async fn lose_node(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow
     for pod in ["keeper", QUEUE] {
         let runs_on_node = || async {
             let pod = demo.pod(pod).await?;
-            Ok(is_ready(&pod) && is_on_lost_node(&pod))
+            Ok(pod.is_ready() && is_on_lost_node(&pod))
         };
         demo.until("the node's pods are running", TIMEOUT, runs_on_node).await?;
     }
 
     let is_leased = || async {
         let pod = demo.pod(QUEUE).await?;
-        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        Ok(conditions.any(|condition| condition["type"] == LEASED && condition["status"] == "True"))
+        Ok(pod.condition(LEASED).is_some_and(|condition| condition.status == "True"))
     };
     demo.until("the StatefulSet's pod has a lease", TIMEOUT, is_leased).await?;
 
     let web = demo.ready_web().await?;
-    let web: Vec<_> =
-        web.iter().filter(|pod| is_on_lost_node(pod)).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+    let web: Vec<_> = web.iter().filter(|pod| is_on_lost_node(pod)).map(Pod::name).collect();
     report.check("pods of web ran on the node", !web.is_empty(), web.len().to_string());
     let processes = web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(demo, name))).collect();
 
@@ -240,7 +231,7 @@ pub async fn fence(demo: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNo
         let running = processes_of(demo, QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count();
         ran_twice.fetch_or(running > 1, Ordering::Relaxed);
         let pod = demo.pod(QUEUE).await?;
-        Ok(is_ready(&pod) && !is_on_lost_node(&pod))
+        Ok(pod.is_ready() && !is_on_lost_node(&pod))
     };
     demo.until("the StatefulSet's pod serves elsewhere", TIMEOUT, has_moved).await?;
     report.time(
@@ -262,9 +253,12 @@ pub async fn restore_node(demo: &DemoClient<'_>, report: &mut DemoReport, lost: 
     host.restart(LOST_NODE)?;
 
     let is_settled = || async {
-        let pods = demo.pods("app%3Dweb").await?;
+        let pods = demo.pods("app=web").await?;
         let is_moved_pod_gone = processes_of(demo, QUEUE).len() == 1;
-        Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&demo.pod("keeper").await?) && is_moved_pod_gone)
+        Ok(pods.len() == 6
+            && pods.iter().all(Pod::is_ready)
+            && demo.pod("keeper").await?.is_ready()
+            && is_moved_pod_gone)
     };
     demo.until("the replacement pods and the frozen pod are gone", TIMEOUT, is_settled).await?;
     report.time("node back, replacement pods removed, frozen pod killed", restored_at.elapsed(), None);
@@ -305,7 +299,7 @@ fn processes_of(demo: &DemoClient<'_>, pod: &str) -> Vec<i32> {
 pub async fn kill_container(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("kill -9 of a container's process");
     let pods = demo.ready_web().await?;
-    let name = pods.first().and_then(|pod| pod["metadata"]["name"].as_str()).unwrap_or_default().to_owned();
+    let name = pods.first().map(Pod::name).unwrap_or_default().to_owned();
     let pid = processes_of(demo, &name)
         .first()
         .copied()
@@ -316,12 +310,12 @@ pub async fn kill_container(demo: &DemoClient<'_>, report: &mut DemoReport) -> a
 
     let runs_again = || async {
         let pod = demo.pod(&name).await?;
-        Ok(is_ready(&pod) && pod["status"]["containerStatuses"][0]["restartCount"] == 1)
+        Ok(pod.is_ready() && restart_count(&pod) == 1)
     };
     demo.until("the container runs again", TIMEOUT, runs_again).await?;
 
     report.time("container killed, restarted in place and Ready", killed_at.elapsed(), None);
     let pod = demo.pod(&name).await?;
-    report.exactly("its restart count", pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0), 1);
+    report.exactly("its restart count", restart_count(&pod), 1);
     Ok(())
 }

@@ -6,12 +6,11 @@ use super::report::{DemoReport, step};
 use crate::local_cluster::LocalCluster;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
+use skiff_client::kinds::{PodExt as _, ResourceExt as _};
 use skiff_local::Direction;
-use skiff_operations::objects::is_ready;
 use skiff_operations::storage;
 use skiff_runtime::cgroup::Cgroup;
 use skiff_storage::status::Health;
-use skiff_types::meta;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt as _;
@@ -36,7 +35,7 @@ pub async fn run(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport)
     step("PostgreSQL on a replicated volume, and two clients that log each commit");
     demo.apply(include_str!("../../../../../manifests/demo/storage/database.yaml")).await?;
     demo.until("the clients commit", TIMEOUT, || async { Ok(commits(&demo).await?.len() >= COMMITS_MIN) }).await?;
-    ensure!(demo.pod(POD).await?["spec"]["nodeName"] == NODE, "the database does not run on {NODE}");
+    ensure!(demo.pod(POD).await?.node_name() == Some(NODE), "the database does not run on {NODE}");
 
     guide
         .announce("Pulling the plug on a3. The volume is fenced and attached elsewhere, and PostgreSQL recovers.")
@@ -62,7 +61,7 @@ async fn fail_over(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Re
     let cut = Instant::now();
     power_off(cluster)?;
 
-    let has_moved = || async { demo.pod(POD).await.map(|pod| is_ready(&pod) && pod["spec"]["nodeName"] != NODE) };
+    let has_moved = || async { demo.pod(POD).await.map(|pod| pod.is_ready() && pod.node_name() != Some(NODE)) };
     demo.until("the database runs elsewhere", TIMEOUT, has_moved).await?;
     report.time("power cut, the database is Ready on another node", cut.elapsed(), None);
 
@@ -101,8 +100,8 @@ fn power_off(cluster: &LocalCluster) -> anyhow::Result<()> {
 /// The IDs of the rows that the clients have logged as committed.
 async fn commits(demo: &DemoClient<'_>) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
-    for pod in demo.pods("app%3Dclient").await? {
-        let log = demo.log(meta::name(&pod)).await?;
+    for pod in demo.pods("app=client").await? {
+        let log = demo.log(pod.name()).await?;
         ids.extend(log.lines().filter_map(|line| line.strip_prefix("committed ")).map(String::from));
     }
     Ok(ids)

@@ -3,12 +3,14 @@
 use super::archive::{Archive, component};
 use super::objects::{RESOURCES, allowed_view};
 use super::scrub::Scrubber;
-use crate::debug::{self, within};
+use crate::debug;
+use crate::timeout::within;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use skiff_client::Api;
-use skiff_daemon::debug::{DebugRequest, MachineReport};
+use skiff_client::{Api, Error};
 use skiff_json::{Value, json};
+use skiff_routes::debug::{DebugRequest, MachineReport};
+use skiff_routes::{settings, timeline};
 use skiff_types::meta::list_at;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,13 +18,19 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Each response can hold several megabytes of logs.
 const MACHINES_AT_ONCE: usize = 8;
-const DOCUMENTS: [(&str, &str); 3] =
-    [("version", "/version"), ("settings", "/skiff/admin/settings"), ("timeline", skiff_timeline::PATH)];
 
 /// Starts an archive with the cluster's state. That comes first, because the pods determine what is scrubbed.
 pub async fn collect_state(api: &Api) -> anyhow::Result<Archive> {
     let lists = join_all(RESOURCES.map(async |(resource, _)| list(api, resource).await));
-    let documents = join_all(DOCUMENTS.map(async |(name, path)| (name, within(REQUEST_TIMEOUT, api.get(path)).await)));
+    // As JSON, they keep the fields of a newer release.
+    let paths = [
+        ("version", "/version"),
+        ("settings", &settings::GET.endpoint.path),
+        ("timeline", &timeline::REPORT.endpoint.path),
+    ];
+    let documents = join_all(
+        paths.map(async |(name, path)| (name, within(REQUEST_TIMEOUT, api.get(path)).await.map_err(Into::into))),
+    );
     let (lists, mut documents, members) = tokio::join!(lists, documents, members(api));
     documents.push(("members", members));
 
@@ -46,8 +54,10 @@ pub async fn collect_state(api: &Api) -> anyhow::Result<Archive> {
 }
 
 /// Falls back to a read that needs no quorum, and then also returns the error of the consistent read.
-async fn list(api: &Api, resource: &str) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
-    let read = async |query| within(REQUEST_TIMEOUT, api.get(&format!("/api/v1/{resource}{query}"))).await;
+async fn list(api: &Api, resource: &str) -> anyhow::Result<(Value, Option<Error>)> {
+    let read = async |query: &str| {
+        within(REQUEST_TIMEOUT, api.get(&(skiff_client::path::collection("v1", resource, "") + query))).await
+    };
     match read("").await {
         Ok(list) => Ok((list, None)),
         Err(error) => Ok((read("?resourceVersion=0").await?, Some(error))),
@@ -55,7 +65,7 @@ async fn list(api: &Api, resource: &str) -> anyhow::Result<(Value, Option<anyhow
 }
 
 async fn members(api: &Api) -> anyhow::Result<Value> {
-    let members = within(REQUEST_TIMEOUT, api.members()).await?;
+    let members = within(REQUEST_TIMEOUT, api.members()).await.map_err(Error::Unreachable)?;
     let entries = members.iter().map(
         |member| json!({"name": member.name, "address": member.api_addr, "role": member.role, "status": member.status}),
     );

@@ -10,6 +10,7 @@ mod scrub;
 
 use crate::connection::ClusterArgs;
 use crate::debug;
+use crate::timeout::in_time;
 use anyhow::Context as _;
 use archive::Archive;
 use futures_util::future::{LocalBoxFuture, select_ok};
@@ -86,7 +87,7 @@ async fn connect(args: &ClusterArgs, local: Option<&dyn LocalSources>) -> anyhow
     let own_server = || local?.own_server();
     let api = args.api().or_else(|error| own_server().ok_or(error)).context("no usable kubeconfig")?;
 
-    let reach = async |api: Api| debug::in_time(api.open_connection()).await.map(|_| api);
+    let reach = async |api: Api| in_time(api.open_connection()).await.map(|_| api);
     let Err(error) = reach(api.clone()).await else { return Ok(api) };
 
     let known = local.into_iter().flat_map(LocalSources::known_servers);
@@ -96,5 +97,5 @@ async fn connect(args: &ClusterArgs, local: Option<&dyn LocalSources>) -> anyhow
     {
         return Ok(other);
     }
-    Err(error.context("no server responds"))
+    Err(anyhow::Error::from(error).context("no server responds"))
 }

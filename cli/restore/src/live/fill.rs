@@ -4,13 +4,10 @@
 //! so that an interruption never leaves a pod on an empty or partial volume.
 
 use super::restore::{EXIT_MARGIN, Restore, Target, check_restartable, delete_pods};
-use super::saved::MERGE_PATCH;
 use anyhow::{Context as _, ensure};
-use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_client::Api;
+use skiff_client::kinds::{PersistentVolume, ResourceExt as _, VolumeAttachment};
+use skiff_client::{Api, Patch, ResultExt as _, Selector};
 use skiff_json::json;
-use skiff_operations::errors::is_missing;
-use skiff_operations::polling::Poller;
 use skiff_operations::replicated::{Pool, call};
 use skiff_operations::whatif::WhatIf;
 use skiff_types::meta;
@@ -18,13 +15,10 @@ use skiff_types::replicated::image_of;
 use skiff_types::volume_moves::{Move, RESTORING, is_restoring};
 use skiff_types::volume_restores::ReplicatedAction;
 use skiff_view::View;
-use std::time::Duration;
 
-const VOLUMES: &str = "/api/v1/persistentvolumes";
 /// The values of the annotation: the volume still has its former data, or it has not.
 const INTACT: &str = "intact";
 pub const INCOMPLETE: &str = "incomplete";
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Leaves the volumes held, for [`release`].
 pub async fn run(api: &Api, pool: &Pool, restores: &[&Restore]) -> anyhow::Result<()> {
@@ -70,18 +64,20 @@ async fn load_view(api: &Api) -> anyhow::Result<View> {
 
 /// Returns once no node has the held volume attached.
 async fn stop_pods(api: &Api, restore: &Restore) -> anyhow::Result<()> {
-    let is_attached = |view: &View| view.attachments_of(&restore.volume.name).next().is_some();
     let view = load_view(api).await?;
-    if !is_attached(&view) {
+    if view.attachments_of(&restore.volume.name).next().is_none() {
         return Ok(());
     }
 
     check_restartable(&view, restore)?;
     let grace = delete_pods(api, &view, restore, None).await?;
 
-    let view =
-        Poller::new(POLL_INTERVAL, grace + EXIT_MARGIN).watch(|| load_view(api), |view| !is_attached(view)).await?;
-    ensure!(!is_attached(&view), "a node is still using {}; see `kubectl get volumeattachments`", restore.volume);
+    let is_attached = |attachment: &VolumeAttachment| {
+        attachment.spec.source.persistent_volume_name.as_ref() == Some(&restore.volume.name)
+    };
+    let mut attachments = api.all::<VolumeAttachment>().watch(&Selector::ALL);
+    let is_detached = attachments.until(grace + EXIT_MARGIN, |all| !all.iter().any(is_attached)).await?;
+    ensure!(is_detached, "a node is still using {}; see `kubectl get volumeattachments`", restore.volume);
     Ok(())
 }
 
@@ -91,24 +87,21 @@ pub async fn abandon(api: &Api, restore: &Restore) -> anyhow::Result<()> {
     let view = load_view(api).await?;
     delete_pods(api, &view, restore, Some(0)).await?;
 
+    let attachments = api.all::<VolumeAttachment>();
     for attachment in view.attachments_of(&restore.volume.name) {
-        let path = format!("/apis/storage.k8s.io/v1/volumeattachments/{}", attachment.name);
         let delete = async {
-            api.delete(&path, &json!({})).await?;
-            api.patch(&path, MERGE_PATCH, &json!({"metadata": {"finalizers": null}})).await
+            attachments.delete(&attachment.name).await?;
+            attachments.patch(&attachment.name, Patch::Merge(&json!({"metadata": {"finalizers": null}}))).await
         };
-        match delete.await {
-            Err(error) if !is_missing(&error) => return Err(error.context(format!("detaching {}", restore.volume))),
-            _ => {}
-        }
+        delete.await.if_found().with_context(|| format!("detaching {}", restore.volume))?;
     }
     Ok(())
 }
 
 /// Keeps pods from starting on a replicated volume, and returns it.
 pub async fn hold(api: &Api, restore: &Restore) -> anyhow::Result<PersistentVolume> {
-    let path = format!("{VOLUMES}/{}", restore.volume.name);
-    let volume: PersistentVolume = skiff_json::from_value(api.get(&path).await?)?;
+    let volumes = api.all::<PersistentVolume>();
+    let volume = volumes.get(&restore.volume.name).await?;
     let is_planned =
         image_of(&volume).is_some_and(|image| !restore.is_replicated() || image == restore.volume.directory);
     let is_moving = Move::of(&volume).is_some_and(|moving| moving.phase.is_active());
@@ -119,17 +112,12 @@ pub async fn hold(api: &Api, restore: &Restore) -> anyhow::Result<PersistentVolu
 
     let state = if restore.replaces_data { INTACT } else { INCOMPLETE };
     let metadata = json!({"resourceVersion": volume.metadata.resource_version, "annotations": {RESTORING: state}});
-    Ok(skiff_json::from_value(api.patch(&path, MERGE_PATCH, &json!({"metadata": metadata})).await?)?)
+    Ok(volumes.patch(&restore.volume.name, Patch::Merge(&json!({"metadata": metadata}))).await?)
 }
 
 /// Whether a restore has begun to write to a volume, whose data is then not worth keeping.
 pub fn is_incomplete(volume: &PersistentVolume) -> bool {
-    volume
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|annotations| annotations.get(RESTORING))
-        .is_some_and(|state| state == INCOMPLETE)
+    volume.annotation(RESTORING) == Some(INCOMPLETE)
 }
 
 pub async fn release(api: &Api, restores: Vec<&Restore>) -> anyhow::Result<()> {
@@ -141,11 +129,11 @@ pub async fn release(api: &Api, restores: Vec<&Restore>) -> anyhow::Result<()> {
 
 async fn annotate(api: &Api, volume: &str, state: Option<&str>) -> anyhow::Result<()> {
     let patch = json!({"metadata": {"annotations": {RESTORING: state}}});
-    let patched = api.patch(&format!("{VOLUMES}/{volume}"), MERGE_PATCH, &patch).await;
+    let patched = api.all::<PersistentVolume>().patch(volume, Patch::Merge(&patch)).await;
     patched.map(drop).with_context(|| format!("updating the volume {volume}"))
 }
 
 async fn revision(api: &Api) -> anyhow::Result<u64> {
-    let list = api.get(&format!("{VOLUMES}?limit=1")).await?;
-    meta::str_at(&list, &["metadata", "resourceVersion"]).parse().context("reading the store's revision")
+    let list = api.get(&(skiff_client::path::collection("v1", "persistentvolumes", "") + "?limit=1")).await?;
+    meta::resource_version(&list).parse().context("reading the store's revision")
 }

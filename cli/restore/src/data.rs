@@ -1,13 +1,15 @@
 //! Finds the volumes and images of a backup, in its file or in its repositories.
 
-use super::source::SourceArgs;
+use crate::source::SourceArgs;
 use anyhow::{Context as _, bail};
 use skiff_backup::{Backup, PASSWORDS, Place, REPOSITORIES, Snapshot, Volume};
-use skiff_restic::{Password, Repository};
-use skiff_tree::{Packer, archive};
+use skiff_restic::{Password, Repository, Storage};
+use skiff_tree_format::archive;
+use skiff_tree_format::packer::{Packer, pack, piped};
 use std::fs::File;
 use std::io::{self, BufReader, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 /// A backup whose keys and passwords have been extracted into `dir`.
 pub struct Data<'a> {
@@ -24,14 +26,7 @@ pub struct Tree(Describe);
 impl Tree {
     /// It blocks.
     pub fn send(self, output: &mut dyn Write) -> io::Result<()> {
-        skiff_tree::pack(output, self.0)
-    }
-
-    /// Builds the tree at a new path.
-    pub fn unpack(self, root: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(root.parent().unwrap_or(root))?;
-        let unpack = |input: &mut dyn io::Read| skiff_tree::unpack(input, root, &|| Ok(()));
-        tokio::task::block_in_place(|| skiff_tree::piped(|output| self.send(output), unpack))
+        pack(output, self.0)
     }
 
     pub fn verify(self) -> io::Result<()> {
@@ -76,7 +71,7 @@ impl Data<'_> {
             let read = skiff_backup::read_entry(input, &identities, &entry, output);
             read.map_err(|error| io::Error::other(format!("{error:#}")))
         };
-        Ok(Tree(Box::new(|packer| skiff_tree::piped(extract, |input| archive::read(input, packer)))))
+        Ok(Tree(Box::new(|packer| piped(extract, |input| archive::read(input, packer)))))
     }
 
     /// Looks for the repository beside the backup file, and then where the server wrote it.
@@ -88,12 +83,13 @@ impl Data<'_> {
         let locations: Vec<_> = std::iter::once(beside).chain(original).collect();
 
         for location in &locations {
-            let place = if location.starts_with("s3://") {
-                Place::Bucket(Box::new(self.source.s3.bucket(location)?))
+            let storage: Arc<dyn Storage> = if location.starts_with("s3://") {
+                Place::Bucket(Box::new(self.source.s3.bucket(location)?)).repository(&path)?
+            } else if let Some(folder) = &self.source.server {
+                Arc::new(folder.repository(&path))
             } else {
-                Place::Folder { dir: format!("{location}/").into(), threshold: None }
+                Place::Folder { dir: format!("{location}/").into(), threshold: None }.repository(&path)?
             };
-            let storage = place.repository(&path)?;
             let password = std::fs::read_to_string(self.dir.join(PASSWORDS).join(&path));
             let repository = Repository::new(storage, Password(password.context("reading its password")?));
 

@@ -2,16 +2,15 @@
 
 use super::plan::Plan;
 use super::saved::Saved;
-use crate::commands::compose::lineage;
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use skiff_backup::{Backup, Volume};
 use skiff_base::escape::Escape as _;
 use skiff_client::Api;
+use skiff_client::kinds::ConfigMap;
 use skiff_compose::inert::{self, Lineage, Note, Occasion, Restraint};
 use skiff_compose::{PROJECT_LABEL, Record};
 use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
-use skiff_operations::connection::encode;
-use skiff_operations::errors::is_missing;
+use skiff_projects::lineage;
 use skiff_types::meta;
 use skiff_view::Key;
 use std::collections::BTreeSet;
@@ -40,13 +39,11 @@ fn projects(objects: &[Saved]) -> BTreeSet<String> {
 /// A project that is there already would lose its folders and hosts at its next deployment.
 async fn ensure_no_project(api: &Api, namespace: &str, projects: &BTreeSet<String>) -> anyhow::Result<()> {
     for project in projects {
-        match api.get(&format!("/api/v1/namespaces/{namespace}/configmaps/{}", encode(&Record::name(project)))).await {
-            Ok(_) => bail!(
-                "the namespace {namespace} has the Compose project {project}; delete it, or choose another --name"
-            ),
-            Err(error) if is_missing(&error) => {}
-            Err(error) => return Err(error),
-        }
+        let record = api.namespaced::<ConfigMap>(namespace).get_opt(&Record::name(project)).await?;
+        ensure!(
+            record.is_none(),
+            "the namespace {namespace} has the Compose project {project}; delete it, or choose another --name"
+        );
     }
     Ok(())
 }

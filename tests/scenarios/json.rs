@@ -1,16 +1,10 @@
-//! Reads the fields that objects of many kinds have.
+//! Reads lists and readiness from JSON, independently of the types that the client uses.
 
 use skiff_json::Value;
 
 /// The items of a list.
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list["items"].as_array().into_iter().flatten()
-}
-
-/// Whether the object with this uid is among an object's owners.
-pub fn is_owned_by(object: &Value, uid: &str) -> bool {
-    let owners = object["metadata"]["ownerReferences"].as_array();
-    owners.into_iter().flatten().any(|owner| owner["uid"] == uid)
 }
 
 /// Whether an object's Ready condition is True, and its node is not silent.

@@ -4,17 +4,15 @@ use super::create::create;
 use super::decide::{ClaimAction, volume_name};
 use super::fill::INCOMPLETE;
 use super::plan::Claim;
-use super::saved::MERGE_PATCH;
 use anyhow::Context as _;
-use skiff_client::Api;
+use skiff_client::kinds::PersistentVolume;
+use skiff_client::{Api, Patch};
 use skiff_json::{Value, json};
 use skiff_operations::volumes::{awaited_volume, make_replicated};
 use skiff_types::meta;
 use skiff_types::volume_classes::FORMER_CLASS;
 use skiff_types::volume_moves::RESTORING;
 use skiff_view::{Key, View};
-
-const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Result<()> {
     match &claim.action {
@@ -27,7 +25,7 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
         }
         ClaimAction::Rebind(volume) => {
             let patch = json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}});
-            let released = api.patch(&format!("{VOLUMES}/{volume}"), MERGE_PATCH, &patch).await;
+            let released = api.all::<PersistentVolume>().patch(volume, Patch::Merge(&patch)).await;
             released.with_context(|| format!("reserving the volume {volume}"))?;
             bind(api, claim, volume).await?;
         }
@@ -45,7 +43,8 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
                     volume["metadata"]["annotations"][FORMER_CLASS] = json!(class);
                 }
 
-                api.post(VOLUMES, &volume)
+                api.all::<PersistentVolume>()
+                    .create(&volume)
                     .await
                     .with_context(|| format!("creating a volume for {}", restore.volume))?;
             }
@@ -61,7 +60,11 @@ async fn bind(api: &Api, Claim { saved, live, .. }: &Claim<'_>, volume: &str) ->
         Some(live) => {
             let patch =
                 json!({"metadata": {"resourceVersion": meta::resource_version(live)}, "spec": {"volumeName": volume}});
-            api.patch(&saved.path(), MERGE_PATCH, &patch).await.with_context(|| format!("binding the {saved}"))?
+            saved
+                .collection(api)
+                .patch(&saved.key.name, Patch::Merge(&patch))
+                .await
+                .with_context(|| format!("binding the {saved}"))?
         }
         None => {
             let mut claim = saved.to_create();

@@ -3,20 +3,20 @@
 //! A folder returns to the path and the node that the backup has for it, because its pods name both. For a copy
 //! of a namespace, [`copy`](super::copy) has changed the path in both.
 
-use super::restore::{EXIT_MARGIN, Restore};
+use super::restore::{EXIT_MARGIN, Restore, delete_pod};
 use super::transfer::{self, is_up};
-use crate::restore::data::Data;
-use crate::restore::unlisted;
+use crate::data::Data;
+use crate::unlisted;
 use anyhow::{Context as _, ensure};
-use k8s_openapi::api::core::v1::Pod;
 use skiff_backup::{Backup, Volume, VolumeCopy};
-use skiff_client::Api;
+use skiff_client::kinds::Pod;
+use skiff_client::{Api, Selector};
 use skiff_folders::{Action, Folder, Request, Response};
 use skiff_json::json;
-use skiff_operations::errors::is_missing;
+use skiff_operations::admin;
 use skiff_operations::polling::Poller;
-use skiff_operations::volumes;
 use skiff_operations::whatif::WhatIf;
+use skiff_routes::volumes::FOLDER;
 use skiff_types::volume_moves::MovedVolume;
 use skiff_view::{Key, View};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Step {
 }
 
 async fn call(api: &Api, folder: &Folder, action: Action) -> anyhow::Result<Response> {
-    volumes::call(api, &format!("folder/{}", folder.node), json!(Request { folder: folder.clone(), action })).await
+    admin::request(api, &FOLDER.at(&folder.node), &Request { folder: folder.clone(), action }).await
 }
 
 /// Plans the folders that `--volume` names.
@@ -76,14 +76,12 @@ pub async fn plan_named<'b>(
     names: &[String],
 ) -> anyhow::Result<Vec<FolderPlan<'b>>> {
     for name in names {
-        let known: Vec<_> = crate::restore::folder_names::of(backup)
-            .filter(|(_, copy)| copy.is_included())
-            .map(|(folder, _)| folder)
-            .collect();
+        let known: Vec<_> =
+            crate::folder_names::of(backup).filter(|(_, copy)| copy.is_included()).map(|(folder, _)| folder).collect();
         ensure!(
             known.iter().any(|folder| folder.has_name(name)),
             "{}",
-            crate::restore::folder_names::part_of_outer(&known, name).unwrap_or_else(|| format!(
+            crate::folder_names::part_of_outer(&known, name).unwrap_or_else(|| format!(
                 "the backup has no copy of the folder {name}; its folders are [{}]",
                 Vec::from_iter(known.iter().map(ToString::to_string)).join(", ")
             ))
@@ -92,7 +90,7 @@ pub async fn plan_named<'b>(
 
     let mut plans = Vec::new();
     for (folder, copy) in
-        crate::restore::folder_names::of(backup).filter(|(folder, _)| names.iter().any(|name| folder.has_name(name)))
+        crate::folder_names::of(backup).filter(|(folder, _)| names.iter().any(|name| folder.has_name(name)))
     {
         let node = &folder.node;
         ensure!(copy.is_included(), "the backup has no copy of {copy}; name the others by their IDs");
@@ -117,8 +115,8 @@ pub async fn plan_namespace<'b>(
     namespace: &str,
 ) -> anyhow::Result<Vec<FolderPlan<'b>>> {
     let mut plans = Vec::new();
-    for (folder, copy) in crate::restore::folder_names::of(backup)
-        .filter(|(folder, copy)| folder.namespace == namespace && !copy.is_excluded)
+    for (folder, copy) in
+        crate::folder_names::of(backup).filter(|(folder, copy)| folder.namespace == namespace && !copy.is_excluded)
     {
         if !is_up(view, &folder.node) {
             plans.push(FolderPlan { folder, copy, step: Step::NodeDown, others_inside: Vec::new() });
@@ -226,9 +224,8 @@ impl FolderPlan<'_> {
 
 /// A pod that only reads the folder still has the replaced one mounted.
 async fn restart_readers(api: &Api, folder: &Folder) -> anyhow::Result<()> {
-    let path = format!("/api/v1/namespaces/{}/pods", folder.namespace);
-    let list = api.get(&format!("{path}?fieldSelector=spec.nodeName%3D{},status.phase%3DRunning", folder.node)).await?;
-    let pods: Vec<Pod> = skiff_json::from_value(list["items"].clone())?;
+    let running = Selector::fields(format!("spec.nodeName={},status.phase=Running", folder.node));
+    let pods = api.namespaced::<Pod>(&folder.namespace).list(&running).await?;
 
     for pod in pods.iter().filter(|pod| only_reads(pod, folder)) {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -237,10 +234,8 @@ async fn restart_readers(api: &Api, folder: &Folder) -> anyhow::Result<()> {
             continue;
         }
 
-        match api.delete(&format!("{path}/{name}"), &json!({})).await {
-            Err(error) if !is_missing(&error) => return Err(error.context(format!("deleting the pod {name}"))),
-            _ => outln!("restarted the pod {name}, which reads {folder}"),
-        }
+        delete_pod(api, &Key::new(&folder.namespace, name), &json!({})).await?;
+        outln!("restarted the pod {name}, which reads {folder}");
     }
     Ok(())
 }
@@ -257,17 +252,13 @@ async fn delete_pods(api: &Api, folder: &Folder, writers: &[(String, String)]) -
     let view = WhatIf::load(api).await?.view;
     check_restartable(&view, folder, writers)?;
 
-    let mut longest = 0;
+    let mut longest = Duration::ZERO;
     for (namespace, name) in
         writers.iter().filter(|(namespace, name)| view.pods.get(&Key::new(namespace, name)).is_some())
     {
-        match api.delete(&format!("/api/v1/namespaces/{namespace}/pods/{name}"), &json!({})).await {
-            Ok(pod) => longest = longest.max(pod["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(0)),
-            Err(error) if is_missing(&error) => {}
-            Err(error) => return Err(error.context(format!("deleting the pod {namespace}/{name}"))),
-        }
+        longest = longest.max(delete_pod(api, &Key::new(namespace, name), &json!({})).await?);
     }
-    Ok(Duration::from_secs(longest.min(u32::MAX.into())))
+    Ok(longest)
 }
 
 impl std::fmt::Display for FolderPlan<'_> {

@@ -2,17 +2,18 @@
 
 use super::fill;
 use super::restore::{EXIT_MARGIN, Restore, Target, check_restartable, delete_pods};
-use super::saved::MERGE_PATCH;
-use crate::restore::data::Data;
+use crate::data::Data;
 use anyhow::{Context as _, anyhow, ensure};
 use axum::body::Body;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, response_value};
+use skiff_client::kinds::{NodeExt as _, PersistentVolume};
+use skiff_client::{Api, Patch};
 use skiff_json::{Value, json};
+use skiff_operations::admin;
 use skiff_operations::polling::Poller;
 use skiff_operations::replicated::Pool;
-use skiff_operations::volumes;
 use skiff_operations::whatif::WhatIf;
+use skiff_routes::volumes::{RESTORE, UPLOAD};
 use skiff_types::local_volumes::{LocalVolume, USED, hostname_of, location_spec};
 use skiff_types::volume_classes::Class;
 use skiff_types::volume_moves::{LAST_MOVE, RESTORING};
@@ -38,7 +39,7 @@ pub fn by_node<'r>(restores: impl Iterator<Item = &'r Restore>) -> BTreeMap<&'r 
 
 pub async fn call(api: &Api, node: &str, action: Action, restores: &[&Restore]) -> anyhow::Result<RestoreStatus> {
     let volumes = restores.iter().map(|restore| (restore.id.clone(), restore.volume.clone())).collect();
-    volumes::call(api, &format!("restore/{node}"), json!(RestoreRequest { action, volumes })).await
+    admin::request(api, &RESTORE.at(node), &RestoreRequest { action, volumes }).await
 }
 
 pub async fn run(api: &Api, pool: &Pool, data: &Data<'_>, restores: &[&Restore]) -> anyhow::Result<()> {
@@ -90,9 +91,9 @@ pub async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Re
     let (done, mut read) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || done.send(tree.send(&mut output)).is_ok());
 
-    let path = format!("{}/upload/{node}/{id}", skiff_server::volumes::PATH);
+    let route = UPLOAD.at((node.clone(), id.clone()));
     let body = Body::from_stream(ReaderStream::with_capacity(reader, BUFFER_BYTES));
-    let Err(error) = async { response_value(api.upload(&path, body).await?).await }.await else { return Ok(()) };
+    let Err(error) = api.request_upload(&route, body).await else { return Ok(()) };
 
     if let Ok(Err(cause)) = read.try_recv()
         && cause.kind() != ErrorKind::BrokenPipe
@@ -101,7 +102,7 @@ pub async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Re
     }
     // A response that comes before the end of the request can be lost, so the node keeps its error.
     let kept = call(api, node, Action::Inspect, &[restore]).await.ok().and_then(|mut status| status.errors.remove(id));
-    Err(kept.map_or(error, |cause| anyhow!("node {node}: {}", cause.one_line())))
+    Err(kept.map_or(error.into(), |cause| anyhow!("node {node}: {}", cause.one_line())))
 }
 
 async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result<()> {
@@ -164,7 +165,7 @@ fn volume_version(view: &View, restore: &Restore) -> anyhow::Result<String> {
 }
 
 pub fn is_up(view: &View, node: &str) -> bool {
-    view.nodes.get(&Key::new("", node)).is_some_and(|node| skiff_operations::objects::is_ready(&json!(**node)))
+    view.nodes.get(&Key::new("", node)).is_some_and(|node| node.is_ready())
 }
 
 /// Points the PersistentVolume at its new node. The lost one cannot confirm that its pods have stopped.
@@ -172,8 +173,10 @@ async fn leave_lost_node(api: &Api, view: &View, restore: &Restore) -> anyhow::R
     let version = volume_version(view, restore)?;
     delete_pods(api, view, restore, Some(0)).await?;
 
-    let path = format!("/api/v1/persistentvolumes/{}", restore.volume.name);
-    api.patch(&path, MERGE_PATCH, &switch_patch(view, restore, &version)).await.map(drop)
+    api.all::<PersistentVolume>()
+        .patch(&restore.volume.name, Patch::Merge(&switch_patch(view, restore, &version)))
+        .await?;
+    Ok(())
 }
 
 /// Makes a replicated PersistentVolume a `local-path` one, and ends its hold.
@@ -183,7 +186,8 @@ async fn leave_lost_storage(api: &Api, view: &View, restore: &Restore) -> anyhow
     patch["metadata"]["annotations"][RESTORING] = Value::Null;
     Class::LocalPath.add_to_patch(&mut patch, &held);
 
-    api.patch(&format!("/api/v1/persistentvolumes/{}", restore.volume.name), MERGE_PATCH, &patch).await.map(drop)
+    api.all::<PersistentVolume>().patch(&restore.volume.name, Patch::Merge(&patch)).await?;
+    Ok(())
 }
 
 fn switch_patch(view: &View, Restore { node, volume, .. }: &Restore, version: &str) -> Value {

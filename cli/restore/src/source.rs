@@ -1,8 +1,11 @@
-//! Reads a backup from a file or a bucket into a private temporary folder.
+//! Reads a backup from a file, a server or a bucket into a private temporary folder.
 
-use super::s3::S3Args;
-use anyhow::{Context as _, ensure};
+use crate::objects::check_keys;
+use crate::s3::S3Args;
+use crate::server_folder::ServerFolder;
+use anyhow::{Context as _, anyhow, ensure};
 use skiff_backup::{Backup, Identities, PASSWORDS, SERVER_FILES};
+use skiff_client::Api;
 use skiff_console::progress::ProgressArgs;
 use std::io::Read;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -10,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 pub struct SourceArgs {
-    /// The backup: a file, or s3://BUCKET/FOLDER/NAME
+    /// The backup: a file here or on a server, as `skiff backup list` shows it, or s3://BUCKET/FOLDER/NAME
     pub file: PathBuf,
     /// File with the private key of an encrypted backup
     #[arg(short, long, value_name = "FILE")]
@@ -19,9 +22,28 @@ pub struct SourceArgs {
     pub progress: ProgressArgs,
     #[command(flatten, next_help_heading = "S3")]
     pub s3: S3Args,
+    /// Set by [`SourceArgs::locate`] if the file is on a server.
+    #[arg(skip)]
+    pub server: Option<ServerFolder>,
 }
 
 impl SourceArgs {
+    /// Looks for the file on the cluster's servers if it cannot be read on this machine.
+    pub async fn locate(&mut self, connect: impl FnOnce() -> anyhow::Result<Api>) -> anyhow::Result<()> {
+        let Err(local_error) = self.file.metadata() else { return Ok(()) };
+        if !self.file.is_absolute() {
+            return Ok(());
+        }
+
+        let name = self.file.display();
+        let found = async { ServerFolder::find(connect()?, &self.file).await }.await;
+        let folder = found
+            .map_err(|error| anyhow!("opening {name}: {local_error}\nlooking for it on the servers: {error:#}"))?;
+        eprintln!("reading {name} from the server {}", folder.server);
+        self.server = Some(folder);
+        Ok(())
+    }
+
     /// Reads the whole backup, and extracts its keys and the entries that `should_extract` accepts.
     pub async fn extract(&self, dir: &Path, should_extract: impl Fn(&str) -> bool) -> anyhow::Result<Backup> {
         let identities = self.identities()?;
@@ -34,16 +56,16 @@ impl SourceArgs {
             |entry: &str| entry.starts_with(SERVER_FILES) || entry.starts_with(PASSWORDS) || should_extract(entry);
         let read = || skiff_backup::read(step.bytes().wrap_read(input), &identities, dir, should_extract);
         let backup = tokio::task::block_in_place(read).with_context(|| name.clone())?;
-        let files = skiff_server::ServerFiles::new(dir.to_owned())?;
-        let keys =
-            files.ca().and_then(|ca| Ok((skiff_identity::Ca::load(ca)?, files.encryption_keys()?, files.token_key()?)));
-        keys.with_context(|| format!("{name} lacks usable keys; use another backup"))?;
+        check_keys(dir).with_context(|| format!("{name} lacks usable keys; use another backup"))?;
         Ok(backup)
     }
 
     /// Returns the file's size and content.
     pub async fn open(&self) -> anyhow::Result<(u64, Box<dyn Read + Send>)> {
         let name = self.file.display().to_string();
+        if let Some(folder) = &self.server {
+            return folder.open_backup().await;
+        }
         if name.starts_with("s3://") {
             let (size, content) = self.s3.bucket(&name)?.open().await?;
             return Ok((size, Box::new(tokio_util::io::SyncIoBridge::new(content))));

@@ -1,4 +1,4 @@
-//! `skiff backup restore --namespace` and `--volume`: restores a part of a backup into the running cluster.
+//! Restores a part of a backup into the running cluster.
 //!
 //! Claims and volumes are created first, so that pods wait for their data. The data follows, and the other objects come
 //! last. The command keeps no state: after an interruption, it is repeated.
@@ -14,9 +14,9 @@ mod restore;
 mod saved;
 mod transfer;
 
-use super::data::Data;
-use super::folder_names::is_name as is_folder_name;
-use super::source::{SourceArgs, TemporaryDir};
+use crate::data::Data;
+use crate::folder_names::is_name as is_folder_name;
+use crate::source::{SourceArgs, TemporaryDir};
 use anyhow::{Context as _, ensure};
 use copy::NamespaceCopy;
 use folders::FolderPlan;
@@ -55,8 +55,10 @@ impl LiveArgs {
     }
 }
 
-pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> anyhow::Result<()> {
+pub async fn run(args: &LiveArgs, volumes: &[String], mut source: SourceArgs) -> anyhow::Result<()> {
     let api = args.cluster.api()?;
+    source.locate(|| Ok(api.clone())).await?;
+
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let mut backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
 
@@ -72,7 +74,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
 
     let new_namespace = args.name.as_deref().filter(|name| volumes.is_empty() && *name != api.namespace);
     if volumes.is_empty() {
-        super::unlisted::add_folders(&mut backup, &dir.0, Some(&api.namespace))?;
+        crate::unlisted::add_folders(&mut backup, &dir.0, Some(&api.namespace))?;
     }
 
     // A kill would leave the folder behind, so the cluster's keys do not stay in it for the transfer.
@@ -87,7 +89,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     };
     let keeps_folders = new_namespace.is_some() && copy.is_none();
 
-    let data = Data { source, backup: &backup, dir: &dir.0 };
+    let data = Data { source: &source, backup: &backup, dir: &dir.0 };
     let view = WhatIf::load(&api).await?.view;
     let pool = Pool::load(&api).await?;
     let planner = Planner {
@@ -140,9 +142,9 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
 /// Names the data of a namespace that its restore leaves alone.
 fn warn_of_other_data(backup: &Backup, namespace: &str, is_renamed: bool) {
     let unsupported = backup.summary.unsupported.iter().filter(|name| name.split([':', '/']).next() == Some(namespace));
-    super::coverage::print(unsupported.map(|name| format!("{name}; restore it with its own tool")));
+    crate::coverage::print(unsupported.map(|name| format!("{name}; restore it with its own tool")));
 
-    for (folder, _) in super::folder_names::of(backup).filter(|(folder, _)| is_renamed && folder.namespace == namespace)
+    for (folder, _) in crate::folder_names::of(backup).filter(|(folder, _)| is_renamed && folder.namespace == namespace)
     {
         eprintln!("warning: the folder {folder} is not copied, so the pods of the new namespace will write to it");
     }

@@ -1,6 +1,6 @@
 //! A request to restore a backup into this machine's data directory, which only the full binary can do.
 
-use super::source::SourceArgs;
+use crate::source::SourceArgs;
 use std::path::PathBuf;
 
 pub struct DataDirRestore<'a> {

@@ -1,11 +1,11 @@
 //! The restore of one volume, and the pods that it stops.
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use sha2::{Digest as _, Sha256};
 use skiff_backup::{Backup, Volume};
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error, kinds};
 use skiff_console::units::binary_bytes;
-use skiff_json::json;
+use skiff_json::{Value, json};
 use skiff_types::volume_moves::{Amount, MovedVolume};
 use skiff_view::{Key, Pod, View};
 use std::sync::Arc;
@@ -102,14 +102,22 @@ pub async fn delete_pods(
     restore: &Restore,
     grace_seconds: Option<u32>,
 ) -> anyhow::Result<Duration> {
-    let mut longest = 0;
+    let mut longest = Duration::ZERO;
     for (key, pod) in restore.pods(view) {
         let options = json!({"preconditions": {"uid": pod.identity.uid}, "gracePeriodSeconds": grace_seconds});
-        match api.delete(&format!("/api/v1/namespaces/{}/pods/{}", key.namespace, key.name), &options).await {
-            Ok(pod) => longest = longest.max(pod["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(0)),
-            Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 404 | 409, .. })) => {}
-            Err(error) => return Err(error.context(format!("deleting the pod {key}"))),
-        }
+        longest = longest.max(delete_pod(api, key, &options).await?);
     }
-    Ok(Duration::from_secs(longest.min(u32::MAX.into())))
+    Ok(longest)
+}
+
+/// Returns the pod's grace period, which is zero if it is gone or was replaced.
+pub async fn delete_pod(api: &Api, key: &Key, options: &Value) -> anyhow::Result<Duration> {
+    let path = api.namespaced::<kinds::Pod>(&key.namespace).path(&key.name, &[]);
+    let pod: kinds::Pod = match api.delete(&path, options).await {
+        Err(Error::NotFound(_) | Error::Conflict(_)) => return Ok(Duration::ZERO),
+        deleted => kinds::decode(&deleted.with_context(|| format!("deleting the pod {key}"))?),
+    };
+
+    let seconds = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+    Ok(Duration::from_secs(seconds.clamp(0, u32::MAX.into()).unsigned_abs()))
 }

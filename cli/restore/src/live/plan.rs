@@ -4,13 +4,13 @@ use super::decide::{ClaimAction, Situation, Step};
 use super::restore::{Restore, Target};
 use super::saved::Saved;
 use super::transfer::{self, is_up};
-use crate::restore::data::Data;
+use crate::data::Data;
 use anyhow::{Context as _, bail, ensure};
 use skiff_backup::VolumeCopy;
 use skiff_client::Api;
+use skiff_client::kinds::Namespace;
 use skiff_console::units::binary_bytes;
 use skiff_json::Value;
-use skiff_operations::errors::is_missing;
 use skiff_operations::replicated::{self, Pool};
 use skiff_types::meta;
 use skiff_types::volume_moves::Amount;
@@ -56,7 +56,11 @@ impl<'a> Planner<'a> {
 
         let mut plan = Plan::default();
         for saved in objects {
-            let live = self.get(&saved.path()).await.with_context(|| format!("reading the {saved}"))?;
+            let live = saved
+                .collection(self.api)
+                .get_opt(&saved.key.name)
+                .await
+                .with_context(|| format!("reading the {saved}"))?;
             match &live {
                 Some(live) if meta::is_being_deleted(live) => {
                     bail!("the {saved} is being deleted; wait until it is gone, or choose another --name")
@@ -78,16 +82,8 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    async fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
-        match self.api.get(path).await {
-            Err(error) if is_missing(&error) => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
     /// Makes the queries that [`Situation`] needs to decide about a claim.
     async fn decide(&self, saved: &Saved, live: Option<&Value>) -> anyhow::Result<ClaimAction> {
-        let namespace = format!("/api/v1/namespaces/{}", saved.key.namespace);
         let situation = Situation {
             view: self.view,
             backup: self.data.backup,
@@ -95,7 +91,8 @@ impl<'a> Planner<'a> {
             is_local_only: self.is_local_only,
             to: self.to,
             replaces: self.replaces,
-            lacks_namespace: self.replaces && self.get(&namespace).await?.is_none(),
+            lacks_namespace: self.replaces
+                && self.api.all::<Namespace>().get_opt(&saved.key.namespace).await?.is_none(),
         };
 
         match situation.decide(saved, live)? {

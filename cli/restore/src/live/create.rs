@@ -1,33 +1,31 @@
 //! Creates the objects that the cluster has lost, and links them to their owners again.
 
 use super::plan::Plan;
-use super::saved::{MERGE_PATCH, Saved, release_ports_and_addresses};
+use super::saved::{Saved, release_ports_and_addresses};
 use anyhow::{Context as _, ensure};
-use skiff_client::{Api, ApiError};
+use skiff_client::{Api, Error, Patch};
 use skiff_compose::PROJECT_LABEL;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeMap;
 
-fn code(result: &anyhow::Result<Value>) -> Option<u16> {
-    Some(result.as_ref().err()?.downcast_ref::<ApiError>()?.code)
-}
-
 /// Returns the new object, or the one that a controller has created meanwhile.
 pub async fn create(api: &Api, saved: &Saved, mut object: Value) -> anyhow::Result<Value> {
-    let mut created = api.post(&saved.collection_path(), &object).await;
-
-    if code(&created) == Some(422) && saved.is("", "services") {
+    let collection = saved.collection(api);
+    let mut created = collection.create(&object).await;
+    if matches!(created, Err(Error::Invalid(_))) && saved.is("", "services") {
         eprintln!("warning: the address or a node port of the {saved} is not available, so it gets new ones");
         release_ports_and_addresses(&mut object);
-        created = api.post(&saved.collection_path(), &object).await;
+        created = collection.create(&object).await;
     }
 
-    let result = match code(&created) {
+    let result = match created {
         // A new namespace gets a `default` account, without the settings of the old one.
-        Some(409) if saved.is("", "serviceaccounts") => api.patch(&saved.path(), MERGE_PATCH, &object).await,
-        Some(409) => api.get(&saved.path()).await,
-        Some(404) => created.context("its CRD may be missing"),
+        Err(Error::AlreadyExists(_) | Error::Conflict(_)) if saved.is("", "serviceaccounts") => {
+            collection.patch(&saved.key.name, Patch::Merge(&object)).await
+        }
+        Err(Error::AlreadyExists(_) | Error::Conflict(_)) => collection.get(&saved.key.name).await,
+        Err(Error::NotFound(_)) => return created.context(format!("creating the {saved}: its CRD may be missing")),
         _ => created,
     };
     result.with_context(|| format!("creating the {saved}"))
@@ -35,7 +33,7 @@ pub async fn create(api: &Api, saved: &Saved, mut object: Value) -> anyhow::Resu
 
 /// Gives `skiff compose` the fields of an object, so that its next deployment removes those that the file lacks.
 async fn apply_for_compose(api: &Api, saved: &Saved) -> anyhow::Result<Value> {
-    let path = saved.path() + "?fieldManager=skiff-compose";
+    let path = saved.collection(api).path(&saved.key.name, &[("fieldManager", "skiff-compose")]);
     let applied = api.patch(&path, "application/apply-patch+yaml", &saved.to_create()).await;
     applied.with_context(|| format!("creating the {saved}"))
 }
@@ -47,7 +45,7 @@ pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
 
     for saved in &plan.missing {
         let found = if saved.is_claim() || saved.is_namespace_setup() {
-            api.get(&saved.path()).await
+            saved.collection(api).get(&saved.key.name).await.map_err(Into::into)
         } else if saved.is_renamed() && meta::label(&saved.object, PROJECT_LABEL).is_some() {
             apply_for_compose(api, saved).await
         } else {
@@ -79,7 +77,10 @@ async fn set_owners(api: &Api, saved: &Saved, uids: &BTreeMap<&str, String>) -> 
 
     let owners: Vec<_> = meta::owner_references(&saved.object).iter().filter_map(renew).collect();
     if !owners.is_empty() {
-        api.patch(&saved.path(), MERGE_PATCH, &json!({"metadata": {"ownerReferences": owners}})).await?;
+        saved
+            .collection(api)
+            .patch(&saved.key.name, Patch::Merge(&json!({"metadata": {"ownerReferences": owners}})))
+            .await?;
     }
     Ok(())
 }

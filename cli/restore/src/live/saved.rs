@@ -1,17 +1,14 @@
 //! The objects of a namespace in a backup: which of them are restored, in what order, and without which fields.
 
-use anyhow::Context as _;
+use crate::objects::Objects;
+use skiff_client::{Api, Collection};
 use skiff_compose::inert::Lineage;
-use skiff_identity::encryption::Keyring;
 use skiff_json::{Value, json};
-use skiff_operations::connection::encode;
 use skiff_types::meta;
 use skiff_view::Key;
 use std::path::Path;
 
-pub const MERGE_PATCH: &str = "application/merge-patch+json";
 const VOLUMES: &str = "persistentvolumes";
-const STORE_ROOT: &str = "/registry/";
 /// What the cluster has recorded on a claim.
 const CLAIM_STATE: [&str; 3] =
     ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner"];
@@ -29,12 +26,11 @@ pub struct Saved {
 
 /// Reads a namespace and its objects from an extracted backup.
 pub fn read(dir: &Path, namespace: &str) -> anyhow::Result<Vec<Saved>> {
-    let keyring = Keyring::new(skiff_server::ServerFiles::new(dir.to_owned())?.encryption_keys()?)?;
+    let stored = Objects::open(dir)?;
     let mut objects = Vec::new();
     let mut volumes = Vec::new();
 
-    for record in skiff_store::snapshot_range(&dir.join(skiff_backup::SNAPSHOT), STORE_ROOT)? {
-        let path = String::from_utf8_lossy(&record.key[STORE_ROOT.len()..]);
+    for path in stored.paths() {
         let (group, plural, key) = match path.split('/').collect::<Vec<_>>()[..] {
             ["core", "namespaces", name] if name == namespace => ("core", "namespaces", Key::new("", name)),
             ["core", VOLUMES, name] => ("core", VOLUMES, Key::new("", name)),
@@ -42,9 +38,7 @@ pub fn read(dir: &Path, namespace: &str) -> anyhow::Result<Vec<Saved>> {
             _ => continue,
         };
 
-        let decrypted = keyring.open(&record.key, &record.value).with_context(|| format!("decrypting {path}"))?;
-        let object = skiff_json::from_slice(decrypted.as_deref().unwrap_or(&record.value));
-        let object = object.with_context(|| format!("decoding {path}"))?;
+        let object = stored.get(path)?;
         if (group, plural) == ("core", VOLUMES) {
             volumes.push(object);
             continue;
@@ -145,15 +139,8 @@ impl Saved {
             if self.key.namespace.is_empty() { Key::new("", namespace) } else { Key::new(namespace, &self.key.name) };
     }
 
-    pub fn collection_path(&self) -> String {
-        let base = if self.group.is_empty() { "api" } else { "apis" };
-        let scope =
-            if self.key.namespace.is_empty() { String::new() } else { format!("/namespaces/{}", self.key.namespace) };
-        format!("/{base}/{}{scope}/{}", meta::api_version(&self.object), self.plural)
-    }
-
-    pub fn path(&self) -> String {
-        format!("{}/{}", self.collection_path(), encode(&self.key.name))
+    pub fn collection(&self, api: &Api) -> Collection<Value> {
+        api.dynamic(meta::api_version(&self.object), &self.plural, &self.key.namespace)
     }
 
     /// False for what a controller creates again, and for work that has already run.

@@ -2,14 +2,13 @@
 //!
 //! Without a list, a restore would start their services on empty folders.
 
-use super::coverage;
-use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Pod;
-use skiff_backup::{Backup, SNAPSHOT, Volume};
+use crate::coverage;
+use crate::objects::Objects;
+use skiff_backup::{Backup, Volume};
 use skiff_base::escape::Escape as _;
+use skiff_client::kinds::{Decode as _, Pod};
 use skiff_compose::{HOSTNAME, Place, Record};
 use skiff_folders::{Folder, may_hold_data};
-use skiff_identity::encryption::Keyring;
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeMap;
@@ -47,7 +46,7 @@ fn folders_of(object: &Value) -> (Vec<(String, String)>, Evidence) {
     let pod = if meta::kind(object) == "Pod" { object } else { &object["spec"]["template"] };
     let node = pod["spec"]["nodeName"].as_str().or(pod["spec"]["nodeSelector"][HOSTNAME].as_str());
     let has_started = !matches!(meta::str_at(pod, &["status", "phase"]), "" | "Pending");
-    let pod = skiff_json::from_value::<Pod>(pod.clone()).ok().filter(|pod| skiff_folders::service_of(pod).is_some());
+    let pod = Pod::decode_exact(pod.to_string().as_bytes()).ok().filter(|pod| skiff_folders::service_of(pod).is_some());
 
     let mounts = pod.iter().flat_map(skiff_folders::written_by);
     let mounts = mounts.filter(|mount| !mount.is_excluded && !mount.path.ends_with(".sock"));
@@ -62,17 +61,13 @@ pub fn add_folders(backup: &mut Backup, dir: &Path, namespace: Option<&str>) -> 
         return Ok(());
     }
 
-    let keyring = Keyring::new(skiff_server::ServerFiles::new(dir.to_owned())?.encryption_keys()?)?;
+    let objects = Objects::open(dir)?;
     let scope = namespace.map(|name| format!("{name}/")).unwrap_or_default();
     let mut found = BTreeMap::new();
     for resource in RESOURCES {
-        for record in
-            skiff_store::snapshot_range(&dir.join(SNAPSHOT), format!("/registry/{resource}/{scope}").as_str())?
-        {
-            let reading = || format!("reading {}", String::from_utf8_lossy(&record.key));
-            let decrypted = keyring.open(&record.key, &record.value).with_context(reading)?;
-            let object = skiff_json::from_slice(decrypted.as_deref().unwrap_or(&record.value)).with_context(reading)?;
-
+        let prefix = format!("{resource}/{scope}");
+        for path in objects.paths().filter(|path| path.starts_with(&prefix)) {
+            let object = objects.get(path)?;
             let (folders, evidence) = folders_of(&object);
             for (node, path) in folders {
                 let best = found.entry((meta::namespace(&object).to_owned(), node, path)).or_insert(evidence);
