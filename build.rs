@@ -1,23 +1,45 @@
-//! Sets `SKIFF_VERSION`, the version and the commit, and the options of dev builds.
+//! Sets `SKIFF_VERSION`, the version and the commit, and the options of dev builds and cross builds.
+//!
+//! Both binaries use this script.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-fn main() {
-    println!("cargo:rerun-if-changed=build.rs");
-    if std::env::var("PROFILE").as_deref() == Ok("debug") {
+fn main() -> std::io::Result<()> {
+    println!("cargo:rerun-if-changed=Cargo.toml");
+    let system = std::env::var("CARGO_CFG_TARGET_OS").unwrap_or_default();
+    if system == "linux" && std::env::var("PROFILE").as_deref() == Ok("debug") {
         println!("cargo:rustc-cfg=simulation");
         // Relocating the unoptimized binary is most of the cost of starting it, and tests start it thousands of times.
         println!("cargo:rustc-link-arg-bins=-no-pie");
     }
+    if system == "macos" && !cfg!(target_os = "macos") {
+        provide_empty_framework()?;
+    }
 
     let commit = commit().unwrap_or_else(|| "unknown".into());
     println!("cargo:rustc-env=SKIFF_VERSION={}+{commit}", env!("CARGO_PKG_VERSION"));
+    Ok(())
+}
+
+/// `object_store` makes `chrono` link CoreFoundation for the local time zone, which nothing here reads. Apple's
+/// frameworks exist only on a Mac, so a cross build gets one without symbols, and fails if any code uses it.
+fn provide_empty_framework() -> std::io::Result<()> {
+    const DESCRIPTION: &str = "--- !tapi-tbd\ntbd-version: 4\ntargets: [ x86_64-macos, arm64-macos ]\n\
+        install-name: '/System/Library/Frameworks/CoreFoundation.framework/Versions/A/CoreFoundation'\n...\n";
+
+    let dir = PathBuf::from(std::env::var_os("OUT_DIR").unwrap_or_default());
+    let framework = dir.join("CoreFoundation.framework");
+    std::fs::create_dir_all(&framework)?;
+    println!("cargo:rustc-link-search=framework={}", dir.display());
+    std::fs::write(framework.join("CoreFoundation.tbd"), DESCRIPTION)
 }
 
 /// The abbreviated commit, or `None` for a source archive.
 fn commit() -> Option<String> {
     // An archive may be unpacked inside another project's repository.
-    std::fs::metadata(".git").ok()?;
+    let workspace = [".", "../.."].map(Path::new).into_iter().find(|dir| dir.join("Cargo.lock").exists())?;
+    workspace.join(".git").metadata().ok()?;
     // The reflog grows whenever HEAD moves. Cargo would rebuild every time for a path that does not exist.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| std::fs::metadata(log).is_ok()) {
         println!("cargo:rerun-if-changed={log}");

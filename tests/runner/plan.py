@@ -153,6 +153,9 @@ class Planner:
         other_kernel = ("tests/other-kernel/run", f"{self.target}/debug/skiff", f"{self.target}/tools/other-kernel")
         shards["other-kernel"] = [[[Part("other-kernel", other_kernel)]]]
 
+        macos = ("tests/tools/macos-build", f"{self.target}/tools/macos")
+        shards["macos"] = [[[Part("macos", macos, needs_root=False)]]]
+
         return shards
 
 

@@ -25,7 +25,7 @@ runs:
     - uses: actions/cache@v4
       with:
         path: target/tools
-        key: tools-${{ inputs.cache }}-${{ hashFiles('tests/tools/*', 'cli/src/commands/admin/storage/Dockerfile') }}
+        key: tools-${{ inputs.cache }}-${{ hashFiles('tests/tools/*', 'cli/cluster/src/commands/storage/Dockerfile') }}
         restore-keys: tools-${{ inputs.cache }}-
 
     - uses: actions/cache@v4
