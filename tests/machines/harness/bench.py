@@ -28,6 +28,7 @@ from harness import usage
 
 ROOT = Path(__file__).resolve().parents[3]
 BINARY = os.environ.get("SKIFF_BINARY") or str(ROOT / "target/debug/skiff")
+CLIENT = os.environ.get("SKIFF_CLIENT") or str(Path(BINARY).with_name("skiff-client"))
 # The newest one. On a busy host, kubectl 1.32 discards the output of a quick `exec` with "Unknown stream id".
 KUBECTL = os.environ.get("SKIFF_KUBECTL", "").split(":")[-1] or shutil.which("kubectl")
 BUSYBOX = "/bin/busybox"

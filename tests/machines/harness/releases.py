@@ -34,6 +34,7 @@ class ReleasedProject(Project):
         web = {**source, **mounts, "command": ["sh", "-c", SCRIPT], "restart": "always"}
         super().__init__(cluster, name, {"web": {**web, **keys}})
         self.cluster = cluster
+        self.workstation = cluster.bench
         self.name = name
         self.image = image
 
@@ -57,7 +58,7 @@ class ReleasedProject(Project):
     def elsewhere(self, *arguments, **options):
         """Runs a command on the workstation, in a folder without the sources."""
         command = (BINARY, "compose", f"--kubeconfig={self.kubeconfig}", "-p", self.name)
-        return self.cluster.bench.run("env", "-C", "/", *command, *arguments, **options)
+        return self.workstation.run("env", "-C", "/", *command, *arguments, **options)
 
     def begin(self, *arguments):
         """Starts a command on the workstation, in a copy of the folder as it is now."""

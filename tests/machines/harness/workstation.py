@@ -3,10 +3,11 @@
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import subprocess
 
-from harness.bench import BINARY, ENVIRONMENT, KUBECTL, run
+from harness.bench import BINARY, CLIENT, ENVIRONMENT, KUBECTL, run
 from harness.installed_cluster import InstalledCluster
 from harness.systemd_machine import SystemdMachine
 from harness.tools import require_programs
@@ -118,6 +119,45 @@ class Workstation:
         return config["current-context"], config["clusters"][0]["cluster"]["server"]
 
 
+class Laptop(Workstation):
+    """A workstation whose user is not root. The client-only build runs in place of BINARY."""
+
+    UID = 1500
+
+    def __init__(self, bench):
+        super().__init__(bench)
+        require_programs(CLIENT, "setpriv")
+        bench.dir.chmod(0o711)
+        with open(self.home / "passwd", "a") as users:
+            users.write(f"dev:x:{self.UID}:{self.UID}::{self.home}:/bin/sh\n")
+
+        # The build may be in a folder that only root can enter.
+        self.bin = self.home / "bin"
+        release = "skiff-linux-" + {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
+        self.programs = {"skiff": CLIENT, release: BINARY, "kubectl": KUBECTL}
+        self.bin.mkdir()
+        for name in self.programs:
+            (self.bin / name).touch()
+
+    def alias(self, name, machine, **options):
+        super().alias(name, machine, **{"User": "root", **options})
+
+    def log_in(self, cluster):
+        """Gets a revocable administrator's kubeconfig."""
+        created = self.bench.run(BINARY, "kubeconfig", "create", "dev", "--admin", f"--kubeconfig={cluster.kubeconfig}")
+        self.kubeconfig.parent.mkdir(exist_ok=True)
+        self.kubeconfig.write_text(created.stdout)
+        return self
+
+    def command(self, *command):
+        run("chown", "-R", f"{self.UID}:{self.UID}", self.home)
+        mounts = [shlex.join(["mount", "--bind", path, str(self.bin / name)]) for name, path in self.programs.items()]
+        script = "; ".join([*mounts, "cd", 'exec "$@"'])
+        user = ("setpriv", f"--reuid={self.UID}", f"--regid={self.UID}", "--clear-groups", "--no-new-privs")
+        own = {BINARY: self.bin / "skiff", KUBECTL: self.bin / "kubectl"}
+        return super().command("sh", "-ec", script, "sh", *user, *(own.get(word, word) for word in command))
+
+
 class CreatedCluster(InstalledCluster):
     """The cluster that `skiff cluster create` has installed on these machines, with IMAGE imported."""
 
@@ -129,9 +169,9 @@ class CreatedCluster(InstalledCluster):
         workstation.skiff("image", "import", self.bench.image())
 
 
-def boot_hosts(bench, *names):
+def boot_hosts(bench, *names, kind=Workstation):
     """Returns a workstation, and machines that it knows by their names."""
-    workstation = Workstation(bench)
+    workstation = kind(bench)
     machines = [bench.boot(name, SshMachine) for name in names]
     for machine in machines:
         workstation.alias(machine.name, machine)

@@ -5,6 +5,7 @@ import json
 from backups.test_backup import create_counter, replace, revision, use_server
 from backups.test_backup_proof import FOLDER, deploy_database, wait_for_rows
 from harness.bench import Cluster, wait_until, web_pod, workload
+from harness.workstation import Laptop
 
 RANGES = ["--cluster-cidr", "10.52.0.0/16"]
 
@@ -74,3 +75,36 @@ def test_a_backup_is_restored_on_a_new_machine(bench):
     watch = f"/api/v1/configmaps?watch=true&timeoutSeconds=5&resourceVersion={last_revision}"
     watched = cluster.kubectl("get", "--raw", watch, check=False)
     assert "too old" in watched.stdout + watched.stderr
+
+
+def test_a_laptop_restores_a_volume_from_the_backup_on_a_server(bench):
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-incremental"])
+    laptop = Laptop(bench).log_in(cluster)
+    post = cluster["s1"].data_dir / create_counter(cluster, "data", "s1") / "post"
+    saved = post.read_text()
+    for name in ("kept", "deleted"):
+        cluster.kubectl("create", "configmap", name)
+
+    # A missing name does not stand for all objects.
+    assert "nothing was deleted" in laptop.skiff("delete", "configmap", "", check=False).stderr
+    laptop.skiff("delete", "configmap", "deleted")
+
+    path = laptop.skiff("backup", "create").stdout.split()[1]
+    assert path in laptop.skiff("backup", "list").stdout
+    assert "no server has it" in laptop.skiff("backup", "verify", f"{path}.old", check=False).stderr
+
+    # The client reads the snapshot as the store itself does.
+    described = json.loads(laptop.skiff("backup", "verify", path, "-o", "json").stdout)
+    cluster["s1"].run("tar", "-xzf", path, "-C", bench.dir, "store.snapshot")
+    store = cluster["s1"].skiff("store", "snapshot", "status", bench.dir / "store.snapshot").stdout
+    assert f"revision   {described['revision']} " in store and f"keys       {described['keys']}\n" in store
+
+    post.write_text("spoiled")
+    laptop.skiff("delete", "configmap", "kept")
+    assert "needs Linux" in laptop.skiff("backup", "restore", path, check=False).stderr
+    laptop.skiff("backup", "restore", path, "--volume", "default/data")
+    laptop.skiff("backup", "restore", path, "--namespace", "default")
+
+    assert (post.read_text(), post.stat().st_uid) == (saved, 33)
+    names = laptop.skiff("get", "configmaps", "-o", "name").stdout.split()
+    assert "configmap/kept" in names and "configmap/deleted" not in names

@@ -2,6 +2,7 @@
 
 from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.workstation import Laptop
 
 PORT = 8099
 HEALTHCHECK = {"test": "wget -qO- http://127.0.0.1:8080", "interval": "1s", "timeout": "10s", "retries": 60}
@@ -27,7 +28,9 @@ def processes(machine, name):
 def test_a_project_keeps_its_data_and_untouched_services(bench):
     cluster = Cluster(bench, agents=0)
     machine = cluster["s1"]
-    project = Project(cluster, "shop", {"db": database(), "web": site("monday")}, volumes={"data": None})
+    laptop = Laptop(bench).log_in(cluster)
+    project = Project(cluster, "shop", {"db": database(), "web": site("monday")}, laptop, volumes={"data": None})
+    project.kubeconfig = laptop.kubeconfig
 
     def page():
         return http_get(machine.address, PORT, timeout=PATIENT_SECONDS)

@@ -4,7 +4,7 @@ import pytest
 
 from harness.bench import wait_until
 from harness.places import Places
-from harness.workstation import CreatedCluster, SshMachine, Workstation
+from harness.workstation import CreatedCluster, Laptop, SshMachine
 from network.test_places import deploy, pod_on, wait_for_page
 
 
@@ -23,7 +23,7 @@ def check_the_only_relay_stays(places, workstation):
 def test_scattered_machines_become_one_cluster(bench):
     places = Places(bench, SshMachine)
     public, cloud, home1, home2 = places.machines
-    workstation = Workstation(bench)
+    workstation = Laptop(bench)
     workstation.alias("public", public)
     workstation.alias("cloud", cloud, HostName=cloud.external)
     for home in (home1, home2):
@@ -53,7 +53,7 @@ def test_scattered_machines_become_one_cluster(bench):
 @pytest.mark.alone
 def test_a_host_behind_nat_joins_only_a_cluster_with_wireguard(bench):
     places = Places(bench, SshMachine)
-    workstation = Workstation(bench)
+    workstation = Laptop(bench)
     workstation.alias("public", places.public)
     places.router(places.home1).forward(22)
     workstation.alias("home1", places.home1, HostName=places.router(places.home1).address)

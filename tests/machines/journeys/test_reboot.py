@@ -5,7 +5,7 @@ import pytest
 from failover.test_unnoticed import check_writes, ledger, slow_site, visitors_of_site
 from failover.test_virtual_ip import FLAGS, VIP, settled
 from harness.bench import web_pod, workload
-from harness.workstation import CreatedCluster, boot_hosts
+from harness.workstation import CreatedCluster, Laptop, boot_hosts
 
 
 def nodes_of(cluster, app, count):
@@ -15,7 +15,7 @@ def nodes_of(cluster, app, count):
 @pytest.mark.alone
 @pytest.mark.timeout(600)
 def test_every_machine_reboots_once_and_no_request_fails(bench):
-    workstation, machines = boot_hosts(bench, "s1", "s2", "s3")
+    workstation, machines = boot_hosts(bench, "s1", "s2", "s3", kind=Laptop)
     assert "has 3 servers and 3 nodes" in workstation.skiff("cluster", "create", *FLAGS, "s1", "s2", "s3").stdout
     assert workstation.context() == ("skiff", f"https://{VIP}:6443")
     assert workstation.kubectl("get", "nodes").stdout.count(" Ready") == 3
@@ -25,9 +25,9 @@ def test_every_machine_reboots_once_and_no_request_fails(bench):
     cluster.wait_for_pods(4)
     settled(cluster)
 
-    assert "not interrupted" in cluster.skiff("reboot", "--all", "--dry-run").stdout
+    assert "not interrupted" in workstation.skiff("reboot", "--all", "--dry-run").stdout
     with ledger(bench) as applied, visitors_of_site(bench) as visitors:
-        assert "rebooted 3 machines" in cluster.skiff("reboot", "--all", "--timeout=2m").stdout
+        assert "rebooted 3 machines" in workstation.skiff("reboot", "--all", "--timeout=2m").stdout
 
     assert visitors.failures() == []
     check_writes(visitors, applied)

@@ -5,6 +5,7 @@ import signal
 from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
 from harness.releases import ReleasedProject, Version
+from harness.workstation import Laptop
 
 PORT = 8098
 
@@ -12,6 +13,8 @@ PORT = 8098
 def test_a_release_outlives_its_tag_and_can_be_taken_back(bench):
     cluster = Cluster(bench, agents=1)
     project = ReleasedProject(cluster, "shop", ports=[f"{PORT}:8080"])
+    project.workstation = Laptop(bench).log_in(cluster)
+    project.kubeconfig = project.workstation.kubeconfig
     first = Version()
     second = Version("b1", "v1", "e1", "c1")
 

@@ -4,7 +4,8 @@ import json
 
 from diagnostics.test_timeline import tenant_kubeconfig
 from diagnostics.verdict_faults import site
-from harness.bench import BINARY, Cluster, wait_until, web_pod, workload
+from harness.bench import Cluster, wait_until, web_pod, workload
+from harness.workstation import Laptop
 
 SERVICE = "/api/v1/namespaces/default/services/web"
 
@@ -12,9 +13,10 @@ SERVICE = "/api/v1/namespaces/default/services/web"
 def test_status_names_a_site_whose_ready_pods_do_not_serve(bench):
     cluster = Cluster(bench, agents=1)
     cluster.apply(workload("Deployment", "web", web_pod(), replicas=2), *site("web"))
+    laptop = Laptop(bench).log_in(cluster)
 
-    def status(*flags, kubeconfig=cluster.kubeconfig):
-        return bench.run(BINARY, "status", "--kubeconfig", kubeconfig, *flags, check=False)
+    def status(*flags, kubeconfig=laptop.kubeconfig):
+        return laptop.skiff("status", "--kubeconfig", kubeconfig, *flags, check=False)
 
     def wait_for(what, condition):
         return wait_until(what, lambda: condition(report := cluster.get("/skiff/health")) and report, pause=0.5)

@@ -4,8 +4,9 @@ import re
 
 import pytest
 
+from harness.workstation import Laptop
 from upgrades import test_upgrade_command
-from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, undisturbed, upgrade, without_agent_flag
+from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, undisturbed, without_agent_flag
 
 # The fixture.
 release = test_upgrade_command.release
@@ -14,9 +15,10 @@ release = test_upgrade_command.release
 @pytest.mark.timeout(600)
 def test_a_good_release_is_installed_and_a_bad_one_is_rolled_back(module_bench, release):
     cluster = start_cluster(module_bench, release, servers=1)
+    laptop = Laptop(module_bench).log_in(cluster)
 
     with undisturbed(cluster):
-        upgrade(cluster, release("second"))
+        laptop.skiff("upgrade", "--binary", release("second"), "--min-ready=1")
         assert_runs(cluster, "second")
 
         # This release works on the server, which therefore has it installed by the time the agent crashes.
