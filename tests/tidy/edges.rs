@@ -1,6 +1,9 @@
 //! Checks the dependencies among the workspace's crates against ARCHITECTURE.md and against the layering.
 
-use super::{assert_no_faults, tree::Tree};
+use super::{
+    assert_no_faults,
+    tree::{Package, Tree},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Top-level directories, from the bottom. A crate depends only on its own directory and on lower layers.
@@ -8,7 +11,11 @@ const LAYERS: [&[&str]; 5] = [&["runtime"], &["proto"], &["controller", "agent"]
 
 /// The workspace crates that the given sections of a manifest name, without the `skiff-` prefix.
 fn dependencies<'m>(manifest: &'m str, sections: &[&str]) -> BTreeSet<&'m str> {
-    let chosen = manifest.split("\n[").filter(|section| sections.iter().any(|name| section.starts_with(name)));
+    let chosen = manifest.split("\n[").filter(|section| {
+        // As in `[target.'cfg(unix)'.dependencies]`.
+        let header = section.lines().next().unwrap_or_default().rsplit("'.").next().unwrap_or_default();
+        sections.contains(&header)
+    });
     chosen.flat_map(str::lines).filter_map(|line| line.strip_prefix("skiff-")?.split(['.', ' ']).next()).collect()
 }
 
@@ -96,5 +103,47 @@ fn a_change_to_the_api_rules_rebuilds_ten_crates_at_most() {
     }) {
         rebuilt.insert(name(&package.manifest));
     }
-    assert!(rebuilt.contains("apiserver") && rebuilt.len() <= 10, "{rebuilt:?}");
+
+    // The crates of the command line count as one.
+    let is_cli = |package: &&Package| tree.relative(&package.folder).starts_with("cli/");
+    let of_cli = tree.packages.iter().filter(is_cli).filter(|package| rebuilt.contains(name(&package.manifest)));
+    assert!(rebuilt.contains("apiserver") && rebuilt.len() - of_cli.skip(1).count() <= 10, "{rebuilt:?}");
+}
+
+/// The libraries under `controller/` and `runtime/` that the client may use. They decide, or read a format, and run no
+/// server, node or container.
+const PORTABLE: [&str; 10] =
+    ["backup", "base", "health-controller", "oci", "reconcile", "restic", "scheduler", "tls", "tree-format", "view"];
+
+#[test]
+fn the_client_depends_on_no_server_node_or_runtime_crate() {
+    let tree = Tree::read();
+    let packages: BTreeMap<_, _> = tree.packages.iter().map(|package| (name(&package.manifest), package)).collect();
+    let mut reached = BTreeSet::new();
+    let mut pending = vec!["workstation"];
+    let mut faults = Vec::new();
+
+    while let Some(from) = pending.pop() {
+        let manifest = &packages[from].manifest;
+        let regular = manifest.split("\n[dev-dependencies]").next().unwrap_or_default();
+        if regular.contains(r#"features = ["write"]"#) {
+            faults.push(format!("{from} is part of the client, and may not write restic repositories"));
+        }
+
+        // Only the feature `write` needs that edge.
+        for to in dependencies(manifest, &["dependencies]"]).into_iter().filter(|to| (from, *to) != ("restic", "tree"))
+        {
+            let folder = tree.relative(&packages[to].folder);
+            if !(folder.starts_with("cli/") || folder.starts_with("proto") || PORTABLE.contains(&to)) {
+                faults.push(format!("{from} is part of the client, and may not depend on {to} in {folder}"));
+            } else if reached.insert(to) {
+                pending.push(to);
+            }
+        }
+    }
+
+    faults.extend(
+        PORTABLE.iter().filter(|name| !reached.contains(*name)).map(|name| format!("remove {name} from PORTABLE")),
+    );
+    assert_no_faults(faults);
 }

@@ -57,10 +57,10 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/alerts/src/format.rs", &[]),
     // Compose files.
     ("cli/compose/", &[]),
-    ("cli/src/commands/compose/config.rs", &["services", "profiles"]),
+    ("cli/cluster/src/commands/compose/config.rs", &["services", "profiles"]),
     // An image's configuration.
-    ("cli/src/commands/compose/images.rs", &["Id", "Volumes", "rootfs"]),
-    ("cli/src/commands/compose/releases/mod.rs", &["Id"]),
+    ("cli/projects/src/images/inspect.rs", &["Id", "Volumes", "rootfs"]),
+    ("cli/projects/src/releases/mod.rs", &["Id"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/components/openapi/", &[]),
@@ -103,7 +103,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("proto/identity/src/kubeconfig.rs", &[]),
     ("cli/src/commands/admin/kubeconfig.rs", &["users", "contexts", "current-context"]),
     ("proto/client/src/kubeconfig/", &[]),
-    ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
+    ("proto/client/src/api.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
     ("runtime/oci/src/auth/credential_helper.rs", &["credHelpers", "credsStore"]),
     ("runtime/oci/src/registry/distribution.rs", &["errors"]),

@@ -3,6 +3,7 @@
 //!
 //! The lists in `exceptions.rs` may only shrink: an entry that no longer applies fails too.
 
+mod commands;
 mod cycles;
 mod edges;
 mod exceptions;
@@ -16,8 +17,18 @@ use std::collections::BTreeSet;
 use tree::Tree;
 
 /// The crates whose modules are layers, in every folder.
-const LAYERED_CRATES: [&str; 6] =
-    ["agent/pods", "cli", "controller/apiserver", "controller/server", "controller/store", "proto/api"];
+const LAYERED_CRATES: [&str; 10] = [
+    "agent/pods",
+    "cli/cluster",
+    "cli/machine",
+    "cli/operations",
+    "cli/projects",
+    "cli/restore",
+    "controller/apiserver",
+    "controller/server",
+    "controller/store",
+    "proto/api",
+];
 
 /// Fails with every fault at once.
 fn assert_no_faults(faults: Vec<String>) {
