@@ -43,10 +43,23 @@ def manifests(cluster, **options):
     return {image["name"]: image["manifest"] for image in listed}
 
 
+@contextlib.contextmanager
+def no_direct_route(bench):
+    """Only the marked connections of Tunnel reach the API."""
+    rule = "tcp dport 6443 tcp flags == syn meta mark != 1 reject with tcp reset"
+    bench.run("nft", f"table inet office {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}")
+    try:
+        yield
+    finally:
+        bench.run("nft", "delete table inet office")
+
+
 class Tunnel(socketserver.BaseRequestHandler):
     def handle(self):
         host, port = self.request.recv(4096).split()[1].decode().split(":")
-        with contextlib.suppress(OSError), socket.create_connection((host, int(port))) as target:
+        with contextlib.suppress(OSError), socket.socket() as target:
+            target.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 1)
+            target.connect((host, int(port)))
             self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
             other = {self.request: target, target: self.request}
 
@@ -66,7 +79,8 @@ def layers_sent(cluster, path, break_after=float("inf"), **options):
         threading.Thread(target=proxy.serve_forever, args=(0.02,)).start()
         try:
             variables = [f"HTTPS_PROXY=127.0.0.1:{proxy.server_address[1]}"]
-            skiff(cluster, "image", "import", path, variables=variables, **options)
+            with no_direct_route(cluster.bench):
+                skiff(cluster, "image", "import", path, variables=variables, **options)
         finally:
             proxy.shutdown()
 
@@ -108,15 +122,21 @@ def test_a_pusher_has_only_the_images_of_its_namespace(cluster, tmp_path):
     skiff(cluster, "image", "rm", "skiff.local/shop/web:1", kubeconfig=cluster.pusher)
 
 
-def test_the_proxy_variable_spares_exceptions_and_a_server_itself(cluster):
+def test_a_proxy_that_does_not_reach_the_cluster_is_bypassed(cluster):
     first = cluster["s1"]
     with network_of(cluster.bench.pid), socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         proxy = f"https_proxy=http://me:secret@127.0.0.1:{closed.getsockname()[1]}"
 
-        error = skiff(cluster, "get", "nodes", variables=[proxy], check=False).stderr
-        assert "NO_PROXY" in error and "secret" not in error
-        skiff(cluster, "get", "nodes", variables=[proxy, f"NO_PROXY={first.address}/24"])
+        with no_direct_route(cluster.bench):
+            error = skiff(cluster, "get", "nodes", variables=[proxy], check=False).stderr
+            exempt = skiff(cluster, "get", "nodes", variables=[proxy, f"NO_PROXY={first.address}/24"], check=False)
+        assert "HTTPS_PROXY" in error and "secret" not in error
+        assert "refused" in exempt.stderr and "proxy" not in exempt.stderr
+
+        skiff(cluster, "get", "nodes", variables=[proxy])
+        closed.listen()
+        skiff(cluster, "get", "nodes", variables=[proxy])
         first.run("env", proxy, BINARY, "get", "nodes")
 
 

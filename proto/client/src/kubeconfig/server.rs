@@ -10,11 +10,14 @@ use skiff_tls::proxy::{Proxies, Proxy, Stream};
 use skiff_tls::trust::ServerTrust;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
 /// Covers DNS, a proxy and TLS. The kernel alone waits two minutes for a dead host, and forever for a hung process.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a proxy of the environment has before a direct connection is tried too.
+const DIRECT_AFTER: Duration = Duration::from_secs(2);
 
 pub type TlsStream = tokio_rustls::client::TlsStream<Stream>;
 
@@ -31,6 +34,8 @@ pub struct Server {
     proxy_url: Option<Proxy>,
     /// They apply without a `proxy-url`.
     pub proxies: Arc<Proxies>,
+    /// The last connection succeeded without those.
+    prefers_direct: Arc<AtomicBool>,
 }
 
 impl Server {
@@ -61,6 +66,7 @@ impl Server {
             tls_name: None,
             proxy_url: None,
             proxies: Arc::default(),
+            prefers_direct: Arc::default(),
         })
     }
 
@@ -81,12 +87,39 @@ impl Server {
 
     /// Opens a connection, through the proxy if there is one. It has no TLS yet.
     pub async fn dial(&self) -> io::Result<Stream> {
-        self.within_timeout(self.open()).await
+        self.by_any_route(|route| async move { route.within_timeout(route.open()).await }).await
     }
 
     pub async fn dial_tls(&self, tls: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<TlsStream> {
-        let connect = async { TlsConnector::from(tls).connect(name.clone(), self.open().await?).await };
-        self.within_timeout(connect).await.map_err(|error| explain_wrong_name(error, &name.to_str()))
+        let connector = &TlsConnector::from(tls);
+        let name = &name;
+        let connected = self.by_any_route(|route| async move {
+            route.within_timeout(async { connector.connect(name.clone(), route.open().await?).await }).await
+        });
+        connected.await.map_err(|error| explain_wrong_name(error, &name.to_str()))
+    }
+
+    /// A proxy in the environment often leads only to the internet, so a direct connection is its fallback.
+    async fn by_any_route<T, F: Future<Output = io::Result<T>>>(&self, connect: impl Fn(Server) -> F) -> io::Result<T> {
+        let mut routes = vec![self.clone()];
+        if self.proxy_url.is_none() && self.proxy().is_some() {
+            routes.push(Server { proxies: Arc::default(), ..self.clone() });
+        }
+        if self.prefers_direct.load(Ordering::Relaxed) {
+            routes.reverse();
+        }
+
+        let mut attempts = Vec::new();
+        for route in routes {
+            let is_direct = route.proxy().is_none();
+            let attempt = connect(route);
+            attempts.push(async move { attempt.await.map(|stream| (stream, is_direct)) });
+        }
+
+        let connected = crate::dial::first_success(attempts, DIRECT_AFTER).await;
+        let (stream, is_direct) = connected.map_err(|error| error.unwrap_or(io::ErrorKind::NotConnected.into()))?;
+        self.prefers_direct.store(is_direct, Ordering::Relaxed);
+        Ok(stream)
     }
 
     fn proxy(&self) -> Option<&Proxy> {
@@ -124,10 +157,7 @@ impl Server {
         }
 
         let variable = if self.is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" };
-        let name = self.name_and_port().0;
-        io::Error::other(format!(
-            "through the proxy {address} of {variable}: {error}; to connect directly, add {name} to NO_PROXY"
-        ))
+        io::Error::other(format!("through the proxy {address} of {variable}: {error}; a direct connection failed too"))
     }
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 
-const NAME: &str = "skiff.dev/servers";
+const NAME: &str = "skiff-servers";
 
 /// All addresses are `host:port`.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
