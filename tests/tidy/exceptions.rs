@@ -51,8 +51,8 @@ pub const CYCLES: &[&[&str]] = &[
 pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     // A field set of `managedFields`.
     ("controller/reconcile/src/deploy/edits.rs", &["f:stringData"]),
-    // The output of `skiff backup`, and the responses of the backup API.
-    ("cli/src/commands/backup/", &[]),
+    // The output of `skiff backup`.
+    ("cli/cluster/src/commands/backup/verify.rs", &[]),
     // The requests and responses of alert receivers.
     ("controller/alerts/src/format.rs", &[]),
     // Compose files.
@@ -67,20 +67,19 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/handlers/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
     ("controller/apiserver/src/components/aggregate/discovery.rs", &["serverRelativeURL"]),
-    ("cli/src/commands/admin/token.rs", &["serverAddressByClientCIDRs", "serverAddress"]),
-    ("cli/src/commands/shared/discovery.rs", &["singularResource", "responseKind.kind"]),
+    ("cli/operations/src/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
     ("controller/reconcile/src/external/sites.rs", &["spec.hostnames", "spec.parentRefs", "backendRefs"]),
     // A kubeconfig, and the agent's servers.json.
-    ("cli/src/commands/shared/user_kubeconfig.rs", &[]),
-    ("cli/src/commands/hosts/create.rs", &[]),
-    ("cli/src/commands/hosts/kubeconfig.rs", &[]),
-    ("cli/src/commands/service/health.rs", &["servers"]),
+    ("cli/operations/src/user_kubeconfig.rs", &[]),
+    ("cli/cluster/src/commands/cluster/create.rs", &[]),
+    ("cli/operations/src/hosts/kubeconfig.rs", &[]),
+    ("cli/machine/src/service/health.rs", &["servers"]),
     // Table responses of the API.
-    ("cli/src/commands/kube/get.rs", &["rows"]),
-    ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
+    ("cli/cluster/src/commands/get.rs", &["rows"]),
+    ("cli/operations/src/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
     // Webhook review requests and responses.
     ("proto/api/src/admission/review.rs", &["patch"]),
     ("proto/api/src/crd/conversion.rs", &["result.status", "result.message"]),
@@ -101,7 +100,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/outbound/dialer/kubeconfig.rs", &[]),
     ("controller/apiserver/src/handlers/subresources/token.rs", &["warnafter", "node", "node.uid"]),
     ("proto/identity/src/kubeconfig.rs", &[]),
-    ("cli/src/commands/admin/kubeconfig.rs", &["users", "contexts", "current-context"]),
+    ("cli/cluster/src/commands/kubeconfig.rs", &["users", "contexts", "current-context", "clusters", "cluster"]),
+    ("controller/server/src/credentials/renew.rs", &["clusters", "cluster"]),
+    ("controller/server/src/state/mod.rs", &["clusters", "cluster"]),
     ("proto/client/src/kubeconfig/", &[]),
     ("proto/client/src/api.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
@@ -110,10 +111,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("tests/bench/src/containers.rs", &[]),
     ("agent/node/src/pods/streams.rs", &["Width", "Height"]),
     // The kubelet's configuration.
-    ("cli/src/commands/admin/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
+    ("cli/operations/src/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.
     ("agent/node/src/kubelet/io.rs", &[]),
-    ("cli/src/commands/admin/volume/ls.rs", &["pvcRef", "usedBytes"]),
     // Volume snapshots, which are custom resources.
     ("controller/csi/src/snapshots.rs", &[]),
     ("controller/csi/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),
@@ -136,6 +136,6 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("proto/api/src/admission/conditions.rs", &["requestResource"]),
     ("proto/api/src/admission/mutating.rs", &["op"]),
     // Messages between the demo's programs.
-    ("cli/src/commands/demo/traffic.rs", &[]),
-    ("cli/src/workload/web.rs", &["dns"]),
+    ("cli/machine/src/commands/demo/traffic.rs", &[]),
+    ("cli/machine/src/commands/web.rs", &["dns"]),
 ];

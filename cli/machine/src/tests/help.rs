@@ -103,7 +103,11 @@ fn the_command_reference_is_current() {
             "# Commands and flags\n\nThis page is generated from the commands' help. `skiff COMMAND --help` prints more detail.\n"
                 .to_owned();
 
-    for (path, command) in visible(&root, "skiff") {
+    let order = GROUPS.map(|(_, names)| names).concat();
+    let mut commands = visible(&root, "skiff");
+    commands.sort_by_key(|(path, _)| order.iter().position(|name| path.split(' ').nth(1) == Some(name)));
+
+    for (path, command) in commands {
         if path == "skiff" || !command.has_subcommands() {
             let help = command.clone().render_help().to_string();
             let lines: Vec<_> = help.lines().map(str::trim_end).collect();

@@ -8,7 +8,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use std::path::PathBuf;
 
-/// The definition of each role's flags: the real one in the full binary, and an [outline](super::outline) in the client.
+/// Each role's flags: the real one in the full binary, and an [outline](super::outline) in the client.
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceFlags(pub fn(Role) -> Command);
 

@@ -1,4 +1,4 @@
-//! Disks on Linux.
+//! The calls about disks on Linux.
 
 use std::fs::File;
 use std::io;

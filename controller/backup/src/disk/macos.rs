@@ -1,4 +1,4 @@
-//! Disks on macOS.
+//! The calls about disks on macOS.
 
 use std::fs::File;
 use std::io;
