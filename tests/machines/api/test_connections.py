@@ -13,6 +13,7 @@ import pytest
 
 from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, network_of, wait_until, write_image
 from harness.tools import require_variable
+from harness.workstation import boot_hosts
 
 LAYER_BYTES = 1 << 20
 
@@ -140,6 +141,32 @@ def test_a_proxy_that_does_not_reach_the_cluster_is_bypassed(cluster):
         first.run("env", proxy, BINARY, "get", "nodes")
 
 
+def test_a_token_is_enough_to_pull_for_the_cluster(cluster, tmp_path):
+    """The cluster's own registry stands in for another one."""
+    first = cluster["s1"]
+    host = f"{first.address}:6443"
+    for server in cluster.servers:
+        server.run("install", "-D", "/var/lib/skiff/server/ca.crt", f"/var/lib/skiff/registries/{host}/ca.crt")
+    skiff(cluster, "image", "import", archive(tmp_path, "skiff.local/source:1", 4))
+
+    cluster.kubectl("create", "serviceaccount", "ci")
+    cluster.kubectl(
+        "create", "clusterrolebinding", "ci", "--clusterrole=skiff:image-pusher", "--serviceaccount=default:ci"
+    )
+    token = cluster.kubectl("create", "token", "ci").stdout.strip()
+    config = json.loads(cluster.kubeconfig.read_text())
+    config["users"][0]["user"] = {"token": token}
+    (tmp_path / "token").write_text(json.dumps(config))
+    (tmp_path / "docker").write_text(json.dumps({"auths": {host: {"username": "any", "password": token}}}))
+
+    def pull(name, **options):
+        arguments = ["image", "pull", f"{host}/{name}", "--docker-config", tmp_path / "docker"]
+        return skiff(cluster, *arguments, kubeconfig=tmp_path / "token", **options)
+
+    assert wait_until("the binding applies", lambda: pull("source:1")).stdout.startswith(f"pulled {host}/source:1 ")
+    assert "no such tag" in pull("source:2", check=False).stderr
+
+
 def test_a_name_that_the_certificate_lacks_is_explained(cluster, tmp_path):
     config = json.loads(cluster.kubeconfig.read_text())
     config["clusters"][0]["cluster"] |= {"tls-server-name": "api.example", "extensions": []}
@@ -193,3 +220,14 @@ def test_images_on_a_server_of_the_last_release(bench, tmp_path):
 
     skiff(cluster, "kubeconfig", "create", "ci", "--file", tmp_path / "ci")
     assert "older release" in skiff(cluster, "image", "ls", kubeconfig=tmp_path / "ci", check=False).stderr
+
+
+@pytest.mark.long
+def test_the_cluster_command_maintains_the_list_of_servers(bench):
+    workstation, (s1, s2) = boot_hosts(bench, "s1", "s2")
+
+    for command, servers in ("create s1", [s1]), ("add --server s2", [s1, s2]), ("remove --yes s1", [s2]):
+        workstation.skiff("cluster", *command.split())
+
+        listed = workstation.kubectl("config", "view", "-ojsonpath={..extension.servers[*]}").stdout.split()
+        assert sorted(listed) == [f"{server.address}:6443" for server in servers], command
