@@ -33,6 +33,7 @@ def test_the_client_deploys_an_image_that_was_built_elsewhere(bench):
     web = {"build": ".", "command": service()["command"], "restart": "always"}
     project = Project(cluster, "shop", {"web": web}, machine=bench)
     editor_without_watch(cluster, project)
+    cluster.kubectl("-n", "shop", "create", "rolebinding", "push", "--clusterrole=skiff:image-pusher", "--user=ci")
 
     for version, command in [("1", ["up"]), ("2", ["up", "--build"]), ("3", ["build"])]:
         project.write("Dockerfile", f"FROM {IMAGE}\nENV VERSION={version}\n")
