@@ -95,7 +95,7 @@ def test_a_laptop_restores_a_volume_from_the_backup_on_a_server(bench):
 
     # The client reads the snapshot as the store itself does.
     described = json.loads(laptop.skiff("backup", "verify", path, "-o", "json").stdout)
-    cluster["s1"].run("tar", "-xzf", path, "-C", bench.dir, "store.snapshot")
+    cluster["s1"].sh(f"tar -xzOf {path} --wildcards 'store.snapshot*' >{bench.dir}/store.snapshot")
     store = cluster["s1"].skiff("store", "snapshot", "status", bench.dir / "store.snapshot").stdout
     assert f"revision   {described['revision']} " in store and f"keys       {described['keys']}\n" in store
 

@@ -1,4 +1,4 @@
-//! Accessors for Services.
+//! Reads the ports and addresses of a Service.
 
 use skiff_client::kinds::{LoadBalancerIngress, Service, ServicePort};
 use skiff_types::keys::LOOPBACK_CONDITION;

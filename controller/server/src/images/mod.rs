@@ -25,7 +25,8 @@ pub use crate::state::images::ServerImages;
 pub use operations::{import, list, pull, remove, send};
 pub use replicate::run as replicate;
 
-/// Returns the registry service for the API server, adds the routes for images, and starts the cleanup of abandoned uploads.
+/// Returns the registry service for the API server, adds the routes for images, and starts the cleanup of abandoned
+/// uploads.
 pub fn registry(tasks: &Tasks<Arc<ServerState>>, router: &mut Router) -> Service {
     let (registry, service) = registry_api::open(tasks.context());
     routes::add(router, &registry);

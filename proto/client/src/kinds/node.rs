@@ -1,4 +1,4 @@
-//! Accessors for nodes.
+//! Reads the conditions, taints and addresses of a Node.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo, Taint};
 
