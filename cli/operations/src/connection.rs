@@ -3,6 +3,8 @@
 use crate::service::config_file;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skiff_client::{Api, ConfigSource};
+use skiff_console::units::coarse_duration;
+use skiff_identity::CertPair;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -36,6 +38,21 @@ impl KubeconfigArgs {
             no_plugins: false,
             failover: true,
         }
+    }
+
+    /// Warns of an expired certificate, for which a server closes the connection without a response.
+    pub fn api(&self) -> anyhow::Result<Api> {
+        let api = Api::load(&self.source())?;
+
+        let pair = api.certificate().map(|pem| CertPair { certificate: pem.into(), key: String::new() });
+        if let Some(seconds @ ..0) = pair.and_then(|pair| pair.seconds_left()) {
+            eprintln!(
+                "warning: the kubeconfig's certificate expired {} ago; an administrator issues a new one with \
+                 `skiff kubeconfig create`",
+                coarse_duration(seconds.unsigned_abs().saturating_mul(1000))
+            );
+        }
+        Ok(api)
     }
 
     /// Returns `--kubeconfig` and `--context` for a child process.
@@ -76,7 +93,7 @@ impl ClusterArgs {
 
     /// Returns the API client with the requested namespace.
     pub fn api(&self) -> anyhow::Result<Api> {
-        let mut api = Api::load(&self.config.source())?;
+        let mut api = self.config.api()?;
         if let Some(namespace) = &self.namespace {
             api.namespace.clone_from(namespace);
         }

@@ -1,8 +1,8 @@
 //! Pushes an image from this machine to a registry, for `skiff image push` and `skiff build --push=TO`.
 
+use crate::scratch::ScratchDir;
 use anyhow::Context as _;
 use skiff_client::Api;
-use skiff_client::images::scratch_dir;
 use skiff_client::registries::RegistryArgs;
 use skiff_console::progress::{ProgressArgs, Step};
 use skiff_oci::blobs::{Blobs, OnBytes};
@@ -56,7 +56,7 @@ impl Destination {
             format!("there is no image {name}: it was not built on this machine, and the cluster does not have it")
         })?;
 
-        let scratch = scratch_dir()?;
+        let scratch = ScratchDir::create()?;
         let step = self.progress.step(format!("fetching {name} from the cluster"));
         let blobs = api.download_image(&image, scratch.path(), &|_| false, counter(&step)).await;
         let blobs = blobs.with_context(|| format!("receiving the image {name}"))?;

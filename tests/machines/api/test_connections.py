@@ -2,16 +2,19 @@
 
 import contextlib
 import gzip
+import hashlib
 import json
 import random
 import select
 import socket
 import socketserver
+import subprocess
+import tarfile
 import threading
 
 import pytest
 
-from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, network_of, wait_until, write_image
+from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, network_of, run, wait_until, write_image
 from harness.tools import require_variable
 from harness.workstation import boot_hosts
 
@@ -97,6 +100,75 @@ def test_an_import_sends_only_layers_that_the_user_cannot_read_there(cluster, tm
     path = archive(tmp_path, "localhost:5000/compressed:1", 2)
     path.write_bytes(gzip.compress(path.read_bytes()))
     assert layers_sent(cluster, path) == 1
+
+
+def test_an_import_reports_an_image_that_nodes_cannot_run(cluster, tmp_path):
+    path = archive(tmp_path, "skiff.local/shop/odd:1", 4)
+    intact = path.read_bytes()
+
+    path.write_bytes(intact[:9000] + b"flip" + intact[9004:])
+    assert "a layer is damaged" in skiff(cluster, "image", "import", path, check=False).stderr
+    assert "skiff.local/shop/odd:1" not in manifests(cluster)
+
+    foreign = intact.replace(b'"amd64"', b'"s390x"').replace(b'"arm64"', b'"s390x"')
+    for kubeconfig in cluster.kubeconfig, cluster.pusher:
+        for content in intact, foreign:
+            path.write_bytes(content)
+            warnings = skiff(cluster, "image", "import", "-q", path, kubeconfig=kubeconfig).stderr
+            assert "--platform linux/" in warnings if content is foreign else warnings == ""
+
+
+def test_an_index_is_imported_with_the_platforms_that_the_archive_has(cluster, tmp_path):
+    layout = tmp_path / "layout"
+    (layout / "blobs/sha256").mkdir(parents=True)
+
+    def blob(kind, **fields):
+        media = {"mediaType": f"application/vnd.oci.image.{kind}.v1+json"}
+        text = json.dumps({"schemaVersion": 2, **media, **fields}).encode()
+        digest = hashlib.sha256(text).hexdigest()
+        (layout / "blobs/sha256" / digest).write_bytes(text)
+        return {**media, "digest": f"sha256:{digest}", "size": len(text)}
+
+    platforms = [{"os": "linux", "architecture": name} for name in ("s390x", "amd64", "arm64")]
+    images = [blob("manifest", config=blob("config", **one), layers=[]) | {"platform": one} for one in platforms]
+    (layout / "blobs" / images[0]["digest"].replace(":", "/")).unlink()
+    index = blob("index", manifests=images) | {"annotations": {"io.containerd.image.name": "skiff.local/part:1"}}
+    (layout / "index.json").write_text(json.dumps({"manifests": [index]}))
+    with tarfile.open(tmp_path / "part.tar", "w") as tar:
+        tar.add(layout, ".")
+
+    assert skiff(cluster, "image", "import", "-q", tmp_path / "part.tar").stderr == ""
+    assert "skiff.local/part:1" in manifests(cluster)
+
+
+def test_a_killed_import_leaves_no_files(cluster, tmp_path):
+    content = archive(tmp_path, "killed:1", 5).read_bytes()
+    command = [BINARY, "image", "import", "/dev/stdin", f"--kubeconfig={cluster.kubeconfig}"]
+
+    with (
+        network_of(cluster.bench.pid),
+        subprocess.Popen(command, stdin=subprocess.PIPE, env={"TMPDIR": tmp_path}) as importer,
+    ):
+        importer.stdin.write(content[: LAYER_BYTES // 2])
+        importer.stdin.flush()
+        wait_until("it has unpacked a part", lambda: list(tmp_path.glob("skiff-image-*/*")))
+        importer.kill()
+
+    wait_until("the part is gone", lambda: not list(tmp_path.glob("skiff-image-*")))
+
+
+def test_an_expired_certificate_is_named(cluster, tmp_path):
+    key = tmp_path / "key"
+    request = run("openssl", "req", "-new", "-newkey", "ed25519", "-nodes", "-keyout", key, "-subj", "/CN=old").stdout
+    run("openssl", "x509", "-req", "-key", key, "-days", "0", "-out", tmp_path / "crt", input=request)
+    config = json.loads(cluster.kubeconfig.read_text())
+    config["users"][0]["user"] = {"client-certificate": "crt", "client-key": "key"}
+    (tmp_path / "config").write_text(json.dumps(config))
+
+    def error():
+        return skiff(cluster, "image", "ls", kubeconfig=tmp_path / "config", check=False).stderr
+
+    wait_until("the client names the cause", lambda: "certificate expired" in error(), pause=0.5)
 
 
 def test_a_pusher_has_only_the_images_of_its_namespace(cluster, tmp_path):

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, Error};
+use skiff_client::Error;
 use skiff_console::print::{JsonArgs, print_text};
 use skiff_console::table::Table;
 use skiff_operations::connection::KubeconfigArgs;
@@ -86,17 +86,17 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Add(options) => add(options).await?,
         Verb::Ls { output, cluster } => {
-            let receivers = call(Api::load(&cluster.source())?.request(&alerts::LIST, &())).await?;
+            let receivers = call(cluster.api()?.request(&alerts::LIST, &())).await?;
             output.print(&receivers, || list(&receivers))?;
         }
         Verb::Rm { name, cluster } => {
             let selection = Selection { name: Some(name) };
-            let name = call(Api::load(&cluster.source())?.request(&alerts::REMOVE, &selection)).await?;
+            let name = call(cluster.api()?.request(&alerts::REMOVE, &selection)).await?;
             print_text(&format!("removed {name}\n"))?;
         }
         Verb::Test { name, output, cluster } => {
             let selection = Selection { name };
-            let results = call(Api::load(&cluster.source())?.request(&alerts::TEST, &selection)).await?;
+            let results = call(cluster.api()?.request(&alerts::TEST, &selection)).await?;
             output.print(&results, || test_table(&results))?;
 
             let failed = results.iter().filter(|result| result.error.is_some()).count();
@@ -107,7 +107,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 async fn add(options: AddOptions) -> anyhow::Result<()> {
-    let api = Api::load(&options.cluster.source())?;
+    let api = options.cluster.api()?;
     let url = match (options.url, &options.url_file) {
         // The path is left out, since it may be the URL itself.
         (_, Some(path)) => read_file(path).context("reading --url-file")?,

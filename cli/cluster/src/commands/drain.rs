@@ -1,6 +1,5 @@
 //! `skiff drain`: empties a node.
 
-use skiff_client::Api;
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::drain::{self, Request};
@@ -28,7 +27,7 @@ pub struct Options {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let Options { node, move_volumes, dry_run, delete_emptydir_data, progress, cluster } = options;
-    let api = Api::load(&cluster.source())?;
+    let api = cluster.api()?;
 
     drain::run(&api, &Request { node, move_volumes, dry_run, delete_emptydir_data, progress }).await?;
     Ok(ExitCode::SUCCESS)

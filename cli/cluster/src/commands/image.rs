@@ -9,6 +9,7 @@ use skiff_console::table::Table;
 use skiff_console::units::decimal_bytes;
 use skiff_json::json;
 use skiff_operations::connection::ClusterArgs;
+use skiff_operations::image_import::{self, Imported};
 use skiff_operations::image_progress::{PullStep, describe};
 use skiff_operations::push::{self, Destination, read_docker_config};
 use skiff_routes::images::{ImageRecord, Pull};
@@ -95,11 +96,14 @@ pub async fn run(options: Options, machine: &dyn Machine) -> anyhow::Result<Exit
             if let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.is_file()) {
                 step.bytes().set_length(metadata.len());
             }
-            let records = api.put_image_with_progress(&file, push::counter(&step)).await?;
+            let Imported { records, warnings } = image_import::run(&api, &file, push::counter(&step)).await?;
             drop(step);
 
             for record in records {
                 print_text(&format!("imported {}\n", describe(&record)))?;
+            }
+            for warning in warnings {
+                eprintln!("warning: {warning}");
             }
         }
         Verb::Pull { name, docker_config, progress, cluster } => {

@@ -35,7 +35,7 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let api = Api::load(&options.cluster.source())?;
+    let api = options.cluster.api()?;
     let mut machines = debug::machines(&api).await?;
     machines.sort_by(|a, b| a.name.cmp(&b.name));
 

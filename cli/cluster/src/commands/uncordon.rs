@@ -1,8 +1,8 @@
 //! `skiff uncordon`: takes drained nodes back into use.
 
 use anyhow::bail;
+use skiff_client::Patch;
 use skiff_client::kinds::{Node, NodeExt as _};
-use skiff_client::{Api, Patch};
 use skiff_console::print::print_text;
 use skiff_json::json;
 use skiff_operations::connection::KubeconfigArgs;
@@ -19,7 +19,7 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let collection = Api::load(&options.cluster.source())?.all::<Node>();
+    let collection = options.cluster.api()?.all::<Node>();
 
     let mut nodes = Vec::new();
     for argument in &options.nodes {

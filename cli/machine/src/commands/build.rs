@@ -8,7 +8,6 @@ use anyhow::{Context as _, ensure};
 use output::Output;
 use parking_lot::Mutex;
 use skiff_build::{BuildEvent, BuildOptions, Builder, Keep, sanitize};
-use skiff_client::Api;
 use skiff_client::registries::RegistryArgs;
 use skiff_console::progress::ProgressArgs;
 use skiff_console::signals::interrupted;
@@ -247,7 +246,7 @@ async fn upload_to_cluster(
     let names = args.tag.iter().map(|name| skiff_oci::ImageName::parse(name)).collect::<Result<_, _>>()?;
     let images = [(record.manifest.clone(), names)];
 
-    let api = Api::load(&args.cluster.source())?;
+    let api = args.cluster.api()?;
     let step = progress.step("pushing to the cluster");
     api.upload_images(Arc::new(store.clone()), &images, push::counter(&step))
         .await

@@ -11,11 +11,9 @@ use skiff_oci::blobs::{Blob, OnBytes};
 use skiff_oci::digest::Hashing;
 use skiff_proto::fleet as pb;
 use skiff_routes::images::{self, Found, Lookup};
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use tempfile::TempDir;
 
 /// An image that the cluster has.
 pub struct ClusterImage {
@@ -112,16 +110,4 @@ impl Api {
         drop(sender);
         Ok(reader.await??)
     }
-}
-
-/// A private directory for blobs. Unless `TMPDIR` is set it is in `/var/tmp`, because `/tmp` is often in memory.
-pub fn scratch_dir() -> anyhow::Result<TempDir> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("skiff-image-").permissions(Permissions::from_mode(0o700));
-
-    let created = match std::env::var_os("TMPDIR") {
-        Some(_) => builder.tempdir(),
-        None => builder.tempdir_in("/var/tmp").or_else(|_| builder.tempdir()),
-    };
-    created.context("creating a directory for the image's layers; set TMPDIR to a writable one")
 }

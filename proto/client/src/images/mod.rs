@@ -7,4 +7,4 @@ mod session;
 mod upload;
 
 pub use catalog::record_of;
-pub use download::{ClusterImage, scratch_dir};
+pub use download::ClusterImage;

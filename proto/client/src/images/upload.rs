@@ -16,24 +16,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
-use tempfile::TempDir;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// An upload continues after a broken connection, or after it took so long that the server dropped its first blobs.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Api {
-    /// Uploads an image archive (`docker save` or OCI). Returns one record per image name, at least one.
-    pub async fn put_image(&self, archive: &Path) -> anyhow::Result<Vec<ImageRecord>> {
-        self.put_image_with_progress(archive, Arc::new(|_| {})).await
-    }
+    /// Uploads an uncompressed image archive. Returns one record per image name, at least one.
+    pub async fn put_image(&self, path: &Path) -> anyhow::Result<Vec<ImageRecord>> {
+        let file = File::open(path).with_context(|| format!("opening the archive {}", path.display()))?;
+        let path = path.to_owned();
+        let archive = tokio::task::spawn_blocking(move || ImageArchive::in_place(&file, &path)).await??;
 
-    pub async fn put_image_with_progress(&self, archive: &Path, on_bytes: OnBytes) -> anyhow::Result<Vec<ImageRecord>> {
-        let path = archive.to_owned();
-        let (archive, _scratch) = tokio::task::spawn_blocking(move || read_archive(&path)).await??;
-
-        let archive = Arc::new(archive);
-        self.upload_images(archive.clone(), &archive.images, on_bytes).await
+        let archive = Arc::new(archive.context("the archive is not a plain tar file")?);
+        self.upload_images(archive.clone(), &archive.images, Arc::new(|_| {})).await
     }
 
     /// Uploads manifests under their names. Returns one record per name, at least one.
@@ -62,19 +58,6 @@ impl Api {
             None => upload.send_by_grpc(self).await,
         }
     }
-}
-
-/// Blobs are sent in any order and perhaps twice, so those of a pipe or a compressed file go to a directory first.
-fn read_archive(path: &Path) -> anyhow::Result<(ImageArchive, Option<TempDir>)> {
-    let mut file = File::open(path).with_context(|| format!("opening the archive {}", path.display()))?;
-    let reading = || format!("reading the archive {}", path.display());
-    if let Some(archive) = ImageArchive::in_place(&file, path).with_context(reading)? {
-        return Ok((archive, None));
-    }
-
-    let scratch = super::download::scratch_dir()?;
-    let archive = ImageArchive::extract(&mut file, scratch.path(), &|_| false).with_context(reading)?;
-    Ok((archive, Some(scratch)))
 }
 
 struct Upload {

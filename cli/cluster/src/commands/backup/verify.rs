@@ -3,7 +3,6 @@
 use crate::machine::Machine;
 use anyhow::Context as _;
 use skiff_backup::{Backup, REPOSITORIES, SNAPSHOT, Snapshot, StoreSnapshot, VolumeCopy};
-use skiff_client::Api;
 use skiff_console::print::JsonArgs;
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_restore::data::Data;
@@ -22,7 +21,7 @@ pub struct VerifyArgs {
 }
 
 pub async fn run(mut args: VerifyArgs, machine: &dyn Machine) -> anyhow::Result<()> {
-    args.source.locate(|| Api::load(&args.cluster.source())).await?;
+    args.source.locate(|| args.cluster.api()).await?;
 
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let mut backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;

@@ -35,7 +35,7 @@ pub struct Options {
 
 pub async fn run(options: Options, service: ServiceFlags) -> anyhow::Result<()> {
     let targets = options.install.targets(service)?;
-    let api = Api::load(&options.cluster.source())?;
+    let api = options.cluster.api()?;
     ensure!(!api.ca.is_empty(), "a join token pins the CA, but your kubeconfig has no certificate-authority");
     let state = State::read(&api).await?;
 

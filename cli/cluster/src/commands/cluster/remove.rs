@@ -60,7 +60,7 @@ pub struct Options {
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let destination = Destination::parse(&options.host)?;
-    let api = Api::load(&options.cluster.source())?;
+    let api = options.cluster.api()?;
     let state = State::read(&api).await?;
     if options.lost {
         return remove_lost(&destination, &api, &state, &options).await;
@@ -272,7 +272,7 @@ async fn drain(node: &str, options: &Options) -> anyhow::Result<()> {
         delete_emptydir_data: options.delete_emptydir_data || options.force,
         progress: options.progress,
     };
-    match drain::run(&Api::load(&options.cluster.source())?, &request).await {
+    match drain::run(&options.cluster.api()?, &request).await {
         // A volume that the user wants moved is never left behind.
         Err(error) if options.force && !options.move_volumes => eprintln!("continuing because of --force: {error:#}"),
         outcome => outcome.with_context(|| format!("draining {node}"))?,

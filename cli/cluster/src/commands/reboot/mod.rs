@@ -68,7 +68,7 @@ impl Options {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     ensure!(options.timeout > 0, "--timeout must be longer than 0; the default is 15m");
-    let api = Api::load(&options.cluster.source())?;
+    let api = options.cluster.api()?;
     if options.status {
         print_text(&report::status(&read(&api).await.map_err(explain)?))?;
         return Ok(ExitCode::SUCCESS);

@@ -7,7 +7,6 @@ mod wait;
 
 use anyhow::{Context as _, ensure};
 use image::ImageArgs;
-use skiff_client::Api;
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::print::{JsonArgs, print_text};
 use skiff_operations::connection::KubeconfigArgs;
@@ -117,7 +116,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.command {
         Command::Enable(options) => enable(options).await,
         Command::Status { output, cluster } => {
-            let api = Api::load(&cluster.source())?;
+            let api = cluster.api()?;
             let status = storage::status(&api).await?;
             let problems = health::read(&api, Part::All).await;
             output.print(&status, || report::text(&status) + &report::machine_problems(&status, &problems))

@@ -28,7 +28,7 @@ pub struct WaitArgs {
 
 impl WaitArgs {
     pub fn api(&self) -> anyhow::Result<Api> {
-        Api::load(&self.cluster.source())
+        self.cluster.api()
     }
 
     pub async fn until_settled(&self, api: &Api) -> anyhow::Result<Status> {
