@@ -1,6 +1,5 @@
 //! A read-only, executable file that is on no disk. Only Linux has one, and only Linux can run a new binary.
 
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -21,6 +20,8 @@ impl InMemory {
 
 #[cfg(target_os = "linux")]
 fn create() -> io::Result<File> {
+    use nix::sys::memfd::{MFdFlags, memfd_create};
+
     match memfd_create(c"skiff", MFdFlags::MFD_CLOEXEC | MFdFlags::from_bits_retain(nix::libc::MFD_EXEC)) {
         // Before Linux 6.3 the flag is unknown, and every memfd is executable.
         Err(nix::Error::EINVAL) => Ok(memfd_create(c"skiff", MFdFlags::MFD_CLOEXEC)?.into()),
