@@ -1,9 +1,9 @@
 //! Disconnects a node, and measures how long its pods take to serve elsewhere.
 
 use super::predict::Row;
-use crate::serving::{node_serves, serving_pods};
+use crate::serving::serving_pods;
 use anyhow::{Context as _, ensure};
-use skiff_client::kinds::{Node, Pod, PodExt as _};
+use skiff_client::kinds::{Node, NodeExt as _, Pod, PodExt as _};
 use skiff_client::{Api, Selector};
 use skiff_routes::node::{DRILL, Drill};
 use std::ops::RangeInclusive;
@@ -19,7 +19,7 @@ pub const SECONDS: RangeInclusive<u64> = 5..=600;
 /// on its own timer, so a caller that exits early leaves nothing behind.
 pub async fn measure(api: &Api, node: &str, rows: &[Row], seconds: u64) -> anyhow::Result<Vec<Option<Duration>>> {
     let nodes = api.all::<Node>();
-    ensure!(node_serves(&nodes.get(node).await?), "node {node} is not Ready: cannot run a drill");
+    ensure!(Node::is_ready(&nodes.get(node).await?), "node {node} is not Ready: cannot run a drill");
 
     let mut pods = api.all::<Pod>().watch(&Selector::ALL);
     let initial = pods.changed().await?;
@@ -40,7 +40,7 @@ pub async fn measure(api: &Api, node: &str, rows: &[Row], seconds: u64) -> anyho
     };
     pods.until(Duration::from_secs(seconds), record).await?;
 
-    let has_recovered = nodes.watch_one(node).until(RECOVERY_TIMEOUT, |nodes| nodes.iter().any(node_serves)).await?;
+    let has_recovered = nodes.watch_one(node).until(RECOVERY_TIMEOUT, |nodes| nodes.iter().any(Node::is_ready)).await?;
     ensure!(has_recovered, "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill");
     Ok(measured)
 }

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo, Taint};
 
 pub trait NodeExt {
     fn condition(&self, kind: &str) -> Option<&NodeCondition>;
+    /// False also while it is silent, although its Ready condition stays True for some time.
     fn is_ready(&self) -> bool;
     fn is_cordoned(&self) -> bool;
     fn taints(&self) -> &[Taint];
@@ -19,6 +20,7 @@ impl NodeExt for Node {
 
     fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(|condition| condition.status == "True")
+            && !skiff_types::suspicion::is_silent(self)
     }
 
     fn is_cordoned(&self) -> bool {
@@ -36,5 +38,26 @@ impl NodeExt for Node {
 
     fn info(&self) -> Option<&NodeSystemInfo> {
         self.status.as_ref()?.node_info.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::{Pod, PodExt as _, decode};
+    use skiff_json::json;
+    use skiff_types::suspicion::SUSPECTED;
+
+    #[test]
+    fn a_silent_node_and_its_pods_are_not_ready() {
+        for (ready, suspected, expected) in
+            [("True", "False", true), ("True", "True", false), ("True", "Unknown", false), ("False", "False", false)]
+        {
+            let conditions = json!([{"type": "Ready", "status": ready}, {"type": SUSPECTED, "status": suspected}]);
+            let object = json!({"status": {"conditions": conditions}});
+
+            assert_eq!(decode::<Node>(&object).is_ready(), expected, "{object}");
+            assert_eq!(decode::<Pod>(&object).is_ready(), expected, "{object}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, Pod,
     PodCondition, PodSpec, PodTemplateSpec, Volume,
 };
+use skiff_types::suspicion::SUSPECTED;
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +33,7 @@ impl fmt::Display for PodPhase {
 pub trait PodExt {
     fn phase(&self) -> PodPhase;
     fn condition(&self, kind: &str) -> Option<&PodCondition>;
+    /// False also while its node is silent.
     fn is_ready(&self) -> bool;
     /// `None` until the pod is scheduled.
     fn node_name(&self) -> Option<&str>;
@@ -56,6 +58,7 @@ impl PodExt for Pod {
 
     fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(|condition| condition.status == "True")
+            && self.condition(SUSPECTED).is_none_or(|condition| condition.status == "False")
     }
 
     fn node_name(&self) -> Option<&str> {
