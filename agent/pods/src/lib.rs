@@ -77,14 +77,17 @@ pub mod volumes;
 
 pub use context::{PodsConfig, PodsDeps};
 pub use data::folders::{FolderError, LocalFolders, SINGLE_FILE, has_data as folder_has_data};
+pub use data::layer_moves::LayerMoves;
 pub use data::local_volumes::{LocalVolumeError, LocalVolumes};
 pub use data::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState};
 pub use data::moves::VolumeMoves;
 pub use data::restores::VolumeRestores;
 pub use desired::DesiredState;
 pub use events::PodEvent;
+pub use eviction::shutdown::awaits_machine;
 pub use kept_logs::{KeptLogs, MergedLogs};
 pub use life::lease::Lease;
+pub use life::listening::{MeasuredPorts, PortReport};
 pub use manager::PodManager;
 pub use objects::{Key, ObjectMap};
 pub use pressure::conditions::{NodeCondition, Pressure};

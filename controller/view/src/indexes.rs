@@ -16,6 +16,8 @@ pub(crate) struct Indexes {
     pub pods_by_node: Index<Arc<Key>>,
     /// By the uid of the controlling owner.
     pub pods_by_controller: Index<Arc<Key>>,
+    /// By the uid of the pod that they are spares for.
+    pub spares: Index<Arc<Key>>,
     /// Pods without a controller, by namespace.
     pub orphans: Index<Arc<Key>>,
     /// By namespace, label and value.
@@ -53,6 +55,7 @@ impl Indexes {
         let old_and_new = |read: fn(&Pod) -> Option<&str>| [before.and_then(read), after.and_then(read)];
         update_one(&mut self.pods_by_node, key, old_and_new(node));
         update_one(&mut self.pods_by_controller, key, old_and_new(controller));
+        update_one(&mut self.spares, key, old_and_new(|pod| pod.spare_for.as_deref()));
         let orphan_namespace = |pod: &Pod| controller(pod).is_none().then_some(key.namespace.as_str());
         update_one(&mut self.orphans, key, [before.and_then(orphan_namespace), after.and_then(orphan_namespace)]);
 

@@ -11,11 +11,12 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
 use skiff_types::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
-use skiff_types::pod_moves::{MOVE, Move};
+use skiff_types::listening::{LISTENING, PortSet};
+use skiff_types::pod_moves::{AWAITS_MACHINE, MOVE, Move};
 use skiff_types::quantity::Quantity;
 use skiff_types::read::Decode;
 use skiff_types::suspicion::SUSPECTED;
-use skiff_types::{compose, original};
+use skiff_types::{compose, kept_files, original};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -59,6 +60,10 @@ pub struct Pod {
     /// None while it may still run.
     pub end: Option<Box<Termination>>,
     pub ready: Option<Condition>,
+    /// The ports on which it listens. `None` if its node does not report them, as for a pod with a readiness probe.
+    pub listening: Option<PortSet>,
+    /// When it opened the first of them.
+    pub listening_since: Option<Timestamp>,
     /// Whether it has ever been ready.
     pub was_ready: bool,
     /// The `DisruptionTarget` condition, if it is true.
@@ -72,6 +77,11 @@ pub struct Pod {
     pub is_suspected: bool,
     /// Whether a container mounts a `hostPath` volume for writing.
     pub writes_host_path: bool,
+    pub has_empty_dir: bool,
+    /// The key under which its files outside volumes outlive it.
+    pub files_key: Option<Arc<str>>,
+    /// Whether those files include data. `None` until its node reports that it has them, which an older one never does.
+    pub writes_data: Option<bool>,
     /// The annotation `skiff.dev/failover`.
     pub failover: Option<Arc<str>>,
     pub lease: Lease,
@@ -179,6 +189,11 @@ impl Status {
             Some(_) if self.conditions.iter().any(is_confirmation) => Lease::Armed,
             Some(_) => Lease::Requested,
         }
+    }
+
+    fn listening(&self) -> Option<PortSet> {
+        let condition = self.conditions.iter().find(|condition| condition.kind == LISTENING)?;
+        Some(PortSet::parse(condition.message.as_deref().unwrap_or_default()))
     }
 
     fn containers(&self) -> impl Iterator<Item = &ContainerJson> {
@@ -300,7 +315,11 @@ impl Row for Pod {
         };
 
         let ready = condition("Ready");
+        let listening_since =
+            condition(LISTENING).filter(|listening| listening.holds).and_then(|listening| listening.since);
         let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
+        let files_key = metadata.annotations.get(compose::KEEP_FILES).filter(|value| kept_files::is_key(value));
+        let writes_data = condition(kept_files::WRITES_DATA).map(|condition| condition.holds);
         let volumes = std::mem::take(&mut spec.volumes);
         let writes_host_path = crate::spec::writes_host_path(&spec.take_mounts(), &volumes);
         apply_pending_resize(&mut spec, &status);
@@ -322,6 +341,7 @@ impl Row for Pod {
             moving: metadata.annotations.get(MOVE).and_then(|text| Move::parse(text)).map(Box::new),
             replaces: metadata.annotations.get(original::REPLACES).map(|uid| uid.as_str().into()),
             images: status.images(metadata.annotations.get(original::IMAGES)).map(|text| shared.strings.intern(text)),
+            has_empty_dir: volumes.iter().any(|volume| volume.empty_dir.is_some()),
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
             devices: devices::resolve_names(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),
@@ -342,6 +362,8 @@ impl Row for Pod {
                 .iter()
                 .find_map(|name| metadata.annotations.get(*name)?.parse().ok())
                 .unwrap_or(0),
+            listening: status.listening(),
+            listening_since,
             end: status.end(),
             trouble: status.trouble().map(Box::new),
             was_ready: ready
@@ -351,6 +373,8 @@ impl Row for Pod {
             disrupted,
             is_suspected: has_condition(SUSPECTED, "True"),
             writes_host_path,
+            files_key: files_key.map(|key| shared.strings.intern(key.clone())),
+            writes_data,
             is_unschedulable: has_condition("PodScheduled", "False"),
             phase: shared.strings.intern(if status.phase.is_empty() { "Pending".to_owned() } else { status.phase }),
             identity,
@@ -369,8 +393,19 @@ impl Pod {
         self.ips().find(|ip| ip.contains(':') == (family == "IPv6"))
     }
 
+    /// The PVCs that its replacement would use too. That gets ephemeral volumes of its own.
+    pub fn kept_claims(&self) -> impl Iterator<Item = &str> {
+        let ephemeral: std::collections::BTreeSet<_> = self.ephemeral.iter().map(|(name, _)| name).collect();
+        self.claims.iter().filter(move |claim| !ephemeral.contains(claim)).map(|claim| &**claim)
+    }
+
     pub fn is_ready(&self) -> bool {
         self.ready.as_ref().is_some_and(|ready| ready.holds)
+    }
+
+    /// Whether it has stopped for a shutdown of its machine, and starts there again.
+    pub fn awaits_machine(&self) -> bool {
+        self.ready.as_ref().is_some_and(|ready| ready.reason.as_deref() == Some(AWAITS_MACHINE))
     }
 
     /// The UID that a pod shares with its spares: that of the first of them.

@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1;
 use serde::Deserialize;
 use skiff_json::Value;
 use skiff_objects::selector::LabelSelector;
+use skiff_types::listening::{EXPECTED_PORTS, PortSet};
 use skiff_types::read::Decode;
 
 /// A cached ReplicaSet.
@@ -18,6 +19,8 @@ pub struct ReplicaSet {
     pub replicas: i32,
     /// Its pod selector. An invalid one matches nothing.
     pub selector: LabelSelector,
+    /// The annotation [`EXPECTED_PORTS`].
+    pub expected_ports: Option<PortSet>,
 }
 
 #[derive(Default, Deserialize)]
@@ -45,6 +48,7 @@ impl Row for ReplicaSet {
 
     fn new(json: SetJson, metadata: Metadata, context: RowContext<'_>) -> ReplicaSet {
         ReplicaSet {
+            expected_ports: metadata.annotations.get(EXPECTED_PORTS).map(|text| PortSet::parse(text)),
             packed: Packed::of(metadata.labels, context),
             replicas: json.spec.replicas.unwrap_or(1),
             selector: LabelSelector::from_json(&json.spec.selector).unwrap_or_else(|_| LabelSelector::nothing()),

@@ -33,7 +33,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use skiff_objects::components::Disabled;
 use skiff_objects::object::{Key, Resource};
 use skiff_objects::served::ServedKinds;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Declares the typed tables, one line per kind. All other kinds are cached as identities only.
@@ -47,6 +47,8 @@ macro_rules! tables {
             /// The built-in components that are turned off, and so own none of the objects.
             pub disabled: Disabled,
             kinds: Arc<ServedKinds>,
+            /// The objects of other kinds that are known not to exist, by plural.
+            absent: Arc<BTreeSet<(String, Key)>>,
             $(pub $table: Table<$kind>,)*
             identities: Identities,
             indexes: Indexes,
@@ -231,6 +233,34 @@ impl View {
         }
     }
 
+    /// Adds, changes or removes a pod in a copy of the view, for a simulation. Identities stay as they are.
+    pub fn suppose_pod(&mut self, key: &Key, pod: Option<Pod>) -> Change {
+        let shared_key = Arc::new(key.clone());
+        let new = pod.map(Arc::new);
+        let old = self.pods.set(shared_key.clone(), new.clone());
+
+        self.indexes.pod(&shared_key, old.as_deref(), new.as_deref());
+        Change::synthetic(Resource::new("", "v1", "pods"), key.clone())
+    }
+
+    /// Changes a node in the same way.
+    pub fn suppose_node(&mut self, key: &Key, node: Arc<Node>) -> Change {
+        self.nodes.set(Arc::new(key.clone()), Some(node));
+        Change::synthetic(Resource::new("", "v1", "nodes"), key.clone())
+    }
+
+    /// Records that an object does not exist, for a client that reads single objects of its kind.
+    pub fn mark_absent(&mut self, resource: &Resource, key: &Key) {
+        Arc::make_mut(&mut self.absent).insert((resource.plural.clone(), key.clone()));
+    }
+
+    /// Whether an object is known not to exist.
+    pub fn is_absent(&self, resource: &Resource, key: &Key) -> bool {
+        self.identity_at(resource, key).is_none()
+            && (self.kinds.stored(&resource.group, &resource.plural).is_some()
+                || self.absent.contains(&(resource.plural.clone(), key.clone())))
+    }
+
     /// The kinds that are fully cached. For any other kind, absence from the view proves nothing.
     pub fn kinds(&self) -> &ServedKinds {
         &self.kinds
@@ -284,6 +314,13 @@ impl View {
     /// The pods that the owner with this uid controls.
     pub fn pods_of<'a>(&'a self, controller: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         self.pods_by_key(self.indexes.pods_by_controller.find(controller))
+    }
+
+    /// The other pods of the same replica: a pod's spares, or a spare's original and other spares.
+    pub fn twins_of<'a>(&'a self, pod: &'a Pod) -> impl Iterator<Item = &'a Arc<Pod>> {
+        let original = pod.spare_for.as_deref().and_then(|uid| self.identity(uid)).map(|identity| &identity.key);
+        let keys = self.indexes.spares.find(pod.replica_id()).chain(original);
+        self.pods_by_key(keys).map(|(_, twin)| twin).filter(|twin| twin.identity.uid != pod.identity.uid)
     }
 
     /// The fenced pods of this controller that were deleted from a lost node, and have no replacement yet.

@@ -1,17 +1,23 @@
-//! Finds the Ready pods that do not listen on a port to which a site sends their traffic.
+//! Measures on which ports pods listen. It finds the Ready pods that do not listen on a port to which a site sends their
+//! traffic, and [reports](super::port_reports) the ports of pods without a probe for their status.
 //!
 //! It lists the pod's sockets, because a test connection would fill the logs of many programs, and some block the
 //! address that makes it. Each pod costs a thread, so a round checks only a few.
 
+use super::port_reports::{Occasion, Schedule, open_ports};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use skiff_health::observed::ClosedPort;
-use skiff_pods::{Key, PodDirectory, PodSnapshot};
+use skiff_network::listeners::{self, Listeners};
+use skiff_pods::{Key, MeasuredPorts, PodDirectory, PodSnapshot};
 use skiff_routing::Part;
 use skiff_types::keys::LOOPBACK_CONDITION;
+use skiff_types::pod_moves::MOVE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A round checks this many pods that are new, have restarted or had a closed port, and this many others.
 const SUSPECTS_PER_ROUND: usize = 16;
@@ -22,6 +28,7 @@ pub struct ListenerChecks {
     tables: Option<Arc<Tables>>,
     wanted: BTreeMap<Key, BTreeSet<u16>>,
     results: BTreeMap<Key, Checked>,
+    schedules: BTreeMap<Key, Schedule>,
     round: u64,
 }
 
@@ -36,7 +43,14 @@ struct Checked {
 
 impl ListenerChecks {
     pub fn new(pods: PodDirectory) -> ListenerChecks {
-        ListenerChecks { pods, tables: None, wanted: BTreeMap::new(), results: BTreeMap::new(), round: 0 }
+        ListenerChecks {
+            pods,
+            tables: None,
+            wanted: BTreeMap::new(),
+            results: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            round: 0,
+        }
     }
 
     pub fn follow(&mut self, tables: Arc<Tables>, node: &str) {
@@ -47,21 +61,78 @@ impl ListenerChecks {
         }
     }
 
-    pub async fn closed_ports(&mut self) -> anyhow::Result<Vec<ClosedPort>> {
-        self.round += 1;
-        let round = self.round;
-        let due = self.due();
-
-        if !due.is_empty() {
-            // A pod whose sockets cannot be listed is stopping.
-            let check = move |(key, pod, ports): (Key, PodSnapshot, BTreeSet<u16>)| {
-                let closed = closed_in(&pod, &ports).unwrap_or_default();
-                (key, Checked { round, started_ms: newest_start(&pod), ports, closed })
-            };
-            let checked: Vec<_> = tokio::task::spawn_blocking(move || due.into_iter().map(check).collect()).await?;
-            self.results.extend(checked);
+    /// Lists the sockets of the pods whose reports are due, and in a full round also of some that are behind sites.
+    pub async fn measure(&mut self, is_full_round: bool) -> anyhow::Result<()> {
+        let now = Instant::now();
+        let mut due = self.due_for_reports(now);
+        if is_full_round {
+            self.round += 1;
+            due.extend(self.due_for_sites());
+        }
+        if due.is_empty() {
+            return Ok(());
         }
 
+        let list_all = move || due.into_iter().map(|(key, pod)| (key, listeners_of(&pod), pod)).collect::<Vec<_>>();
+        for (key, listeners, pod) in tokio::task::spawn_blocking(list_all).await? {
+            self.report(&key, &pod, listeners.as_ref(), now);
+
+            // Between rounds, a port that opens is news, but a pod that has just started is no problem.
+            let is_checked = !may_redirect(&pod.object) && (is_full_round || self.has_closed_ports(&key));
+            if is_checked && let Some(ports) = self.wanted.get(&key).cloned() {
+                // A pod whose sockets cannot be listed is stopping.
+                let closed = listeners.map(|found| closed_among(&ports, &found.tcp)).unwrap_or_default();
+                self.results.insert(key, Checked { round: self.round, started_ms: newest_start(&pod), ports, closed });
+            }
+        }
+        Ok(())
+    }
+
+    /// The shortest period of any pod's reports.
+    pub fn period(&self) -> Option<Duration> {
+        self.schedules.values().map(Schedule::period).min()
+    }
+
+    fn has_closed_ports(&self, key: &Key) -> bool {
+        self.results.get(key).is_some_and(|checked| !checked.closed.is_empty())
+    }
+
+    fn due_for_reports(&mut self, now: Instant) -> BTreeMap<Key, PodSnapshot> {
+        let mut earlier = std::mem::take(&mut self.schedules);
+        let mut due = BTreeMap::new();
+
+        for (key, pod) in self.pods.port_reporters() {
+            let Some(started_ms) = newest_start(&pod) else { continue };
+            let is_moving = pod.object.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(MOVE));
+            let occasion = Occasion { started_ms, is_moving };
+
+            let schedule = earlier.remove(&key).filter(|schedule| schedule.occasion == occasion);
+            let schedule = schedule.unwrap_or_else(|| Schedule::new(occasion, now));
+            if schedule.is_due(now) {
+                due.insert(key.clone(), pod);
+            }
+            self.schedules.insert(key, schedule);
+        }
+        due
+    }
+
+    fn report(&mut self, key: &Key, pod: &PodSnapshot, listeners: Option<&Listeners>, now: Instant) {
+        let Some((schedule, report)) = self.schedules.get_mut(key).zip(pod.ports.as_ref()) else { return };
+        let started_ms = newest_start(pod);
+
+        let Some(Listeners { tcp, udp }) = listeners else {
+            // Otherwise a move would wait for ports that nobody can see.
+            if schedule.record_failure(now) && report.current.is_some() {
+                report.sender.send_replace(MeasuredPorts { started_ms, ports: None });
+            }
+            return;
+        };
+        if let Some(ports) = schedule.record(open_ports(tcp, udp), report.current.as_ref(), now) {
+            report.sender.send_replace(MeasuredPorts { started_ms, ports: Some(ports) });
+        }
+    }
+
+    pub fn closed_ports(&self) -> Vec<ClosedPort> {
         let results = self.results.iter().flat_map(|((namespace, pod), checked)| {
             checked.closed.iter().map(|(&port, &is_loopback_only)| ClosedPort {
                 namespace: namespace.clone(),
@@ -70,18 +141,17 @@ impl ListenerChecks {
                 is_loopback_only,
             })
         });
-        Ok(results.collect())
+        results.collect()
     }
 
     /// The pods to check in this round: of each group, those that were checked longest ago.
-    fn due(&self) -> Vec<(Key, PodSnapshot, BTreeSet<u16>)> {
-        let snapshot =
-            |(key, ports): (&Key, &BTreeSet<u16>)| Some((key.clone(), self.pods.get(&key.0, &key.1)?, ports.clone()));
+    fn due_for_sites(&self) -> Vec<(Key, PodSnapshot)> {
+        let snapshot = |key: &Key| Some((key.clone(), self.pods.get(&key.0, &key.1)?));
         let mut snapshots: Vec<_> =
-            self.wanted.iter().filter_map(snapshot).filter(|(_, pod, _)| !may_redirect(&pod.object)).collect();
+            self.wanted.keys().filter_map(snapshot).filter(|(_, pod)| !may_redirect(&pod.object)).collect();
         snapshots.sort_by_key(|(key, ..)| self.results.get(key).map(|checked| checked.round));
 
-        let (mut suspects, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|(key, pod, _)| {
+        let (mut suspects, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|(key, pod)| {
             self.results.get(key).is_none_or(|last| !last.closed.is_empty() || last.started_ms != newest_start(pod))
         });
         suspects.truncate(SUSPECTS_PER_ROUND);
@@ -167,9 +237,10 @@ fn wanted_ports(tables: &Tables, node: &str) -> BTreeMap<Key, BTreeSet<u16>> {
     wanted
 }
 
-fn closed_in(pod: &PodSnapshot, ports: &BTreeSet<u16>) -> Option<BTreeMap<u16, bool>> {
+fn listeners_of(pod: &PodSnapshot) -> Option<Listeners> {
     let pid = pod.sandbox.as_ref()?.helper_pid().ok()?;
-    Some(closed_among(ports, &skiff_network::listeners::tcp_of(pid).ok()?))
+    let listed = listeners::of_process(pid, pod.ports.is_some());
+    listed.inspect_err(|error| tracing::debug!(uid = pod.uid, "cannot list the pod's sockets: {error}")).ok()
 }
 
 /// The ports that no other machine can connect to, and whether each is open on a loopback address.
@@ -193,7 +264,7 @@ mod tests {
         let hidden = TcpListener::bind("127.0.0.1:0").unwrap();
         let [open_port, hidden_port] = [&open, &hidden].map(|listener| listener.local_addr().unwrap().port());
 
-        let listeners = skiff_network::listeners::tcp_of(std::process::id().cast_signed()).unwrap();
+        let listeners = listeners::of_process(std::process::id().cast_signed(), false).unwrap().tcp;
         let closed = closed_among(&[open_port, hidden_port, 4].into(), &listeners);
 
         assert_eq!(closed, BTreeMap::from([(hidden_port, true), (4, false)]));

@@ -1,9 +1,10 @@
-//! Measures this node for the list of problems, and hands the result to the heartbeats. It judges nothing, and writes
-//! nothing.
+//! Measures this node for the list of problems, and hands the result to the heartbeats. It judges nothing. The ports of
+//! pods also go to their status.
 
 mod latest;
 mod listeners;
 mod paths;
+mod port_reports;
 mod volumes;
 
 use crate::context::Agent;
@@ -12,7 +13,7 @@ use crate::network::placement;
 use futures_util::FutureExt as _;
 use latest::publish;
 use listeners::ListenerChecks;
-use skiff_daemon::polling::next_round;
+use skiff_daemon::polling::{next_round, round_after};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::disk::DiskHealth;
 use skiff_health::disk_monitor::DiskMonitor;
@@ -22,12 +23,17 @@ use skiff_pods::PodDirectory;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
 use volumes::VolumeMonitor;
 
 /// Volumes and the host's settings change slowly, and cost more to read.
 const SLOW_INTERVAL: Duration = Duration::from_secs(20);
 /// Changes within this time share one report.
 const CHANGE_WAIT: Duration = Duration::from_millis(200);
+/// Pods that change within this time share one listing of sockets.
+const LISTING_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The pause after a listing is this multiple of its duration, because a pod may have very many sockets.
+const LISTING_PAUSE_FACTOR: u32 = 10;
 
 /// The latest results of the measurements that may block.
 #[derive(Default)]
@@ -97,7 +103,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
         };
         tokio::select! {
             () = next_round(INTERVAL) => {}
-            () = change.then(|()| tokio::time::sleep(CHANGE_WAIT)) => {}
+            () = change.then(|()| sleep(CHANGE_WAIT)) => {}
         }
     }
 }
@@ -107,13 +113,27 @@ fn truncate_entries<T: Clone>(entries: &[T]) -> Vec<T> {
 }
 
 async fn check_listeners(agent: &Agent, pods: PodDirectory, latest: &Latest) -> anyhow::Result<Infallible> {
-    let mut checks = ListenerChecks::new(pods);
-    loop {
-        let tables = agent.link.tables().borrow().clone();
-        checks.follow(tables, &agent.options.node);
-        publish(&latest.closed_ports, checks.closed_ports().await?);
+    let mut checks = ListenerChecks::new(pods.clone());
+    let mut full_round_at = Instant::now();
 
-        next_round(INTERVAL).await;
+    loop {
+        let began = Instant::now();
+        let is_full_round = began >= full_round_at;
+        if is_full_round {
+            let tables = agent.link.tables().borrow().clone();
+            checks.follow(tables, &agent.options.node);
+            full_round_at = round_after(began + INTERVAL / 2, INTERVAL);
+        }
+        checks.measure(is_full_round).await?;
+        publish(&latest.closed_ports, checks.closed_ports());
+
+        let earliest = began + (began.elapsed() * LISTING_PAUSE_FACTOR).clamp(LISTING_PAUSE_MIN, INTERVAL);
+        let period = checks.period().filter(|period| *period < INTERVAL);
+        let next_at = period.map_or(full_round_at, |period| round_after(earliest, period).min(full_round_at));
+        tokio::select! {
+            () = sleep_until(next_at) => {}
+            () = pods.port_reporter_changed() => sleep_until(earliest).await,
+        }
     }
 }
 

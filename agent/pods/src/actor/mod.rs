@@ -8,6 +8,7 @@ mod admission;
 mod decisions;
 mod disruption;
 mod fencing;
+mod kept_data;
 mod outcome;
 mod publish;
 mod resize;
@@ -99,8 +100,10 @@ impl PodActor {
             fencing: Default::default(),
             states: None,
             storage: None,
+            data_watch: None,
             pressure_state,
             live: BTreeMap::new(),
+            measured_ports: watch::Sender::default(),
             reported: PodStatus::default(),
             has_reported: false,
             report_ms: None,
@@ -147,6 +150,7 @@ impl PodActor {
         actor.resume(is_alive);
         actor.publish_logs();
         actor.restart_static_after_shutdown();
+        actor.resume_after_shutdown();
         if actor.observed.end.is_none() {
             // Register it before any new pod is admitted.
             actor.occupant.set(Footprint::of(&with_allocated(actor.pod(), &actor.observed.given)));
@@ -170,6 +174,7 @@ impl PodActor {
         }
 
         let sandbox = self.sandbox.clone();
+        let was_starting = self.observed.containers.values().any(|observed| observed.stage == Stage::Starting);
         let mut running = Vec::new();
         for (name, observed) in &mut self.observed.containers {
             let state = sandbox.as_ref().and_then(|sandbox| sandbox.container(&container_id(name, observed.attempt)));
@@ -185,6 +190,9 @@ impl PodActor {
             }
         }
 
+        if was_starting {
+            self.forget_ports();
+        }
         if is_alive && self.observed.sandbox != Sandbox::Lost {
             for (name, started_ms) in running {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
@@ -200,6 +208,7 @@ impl PodActor {
     pub async fn run(mut self) {
         tracing::debug!(uid = self.pod().metadata.uid, "the pod is assigned to this node");
         let mut clock = ClockSteps::subscribe();
+        let mut measured_ports = self.measured_ports.subscribe();
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
 
         self.admit().await;
@@ -219,6 +228,7 @@ impl PodActor {
 
             let now = now_ms();
             self.resize(now).await;
+            self.follow_suspension(now);
             let input = self.current.clone();
             let PodInput { pod, removed, lacks_volumes, .. } = &input;
             let desired = DesiredPod { pod, removed: *removed, lacks_volumes: *lacks_volumes };
@@ -249,6 +259,7 @@ impl PodActor {
                     Err(_) => return,
                 },
                 Some(event) = self.events.recv() => self.handle(event).await,
+                Ok(()) = measured_ports.changed() => self.take_measured_ports(),
                 () = wait_for_change(&mut self.states) => {}
                 () = self.allocation.freed(), if is_resize_pending => {}
                 Ok(()) = self.pressure_state.changed() => self.handle_disruption().await,
@@ -298,6 +309,9 @@ impl PodActor {
         self.current = next;
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
 
+        if has_metadata_changed {
+            self.watch_data();
+        }
         if have_objects_changed {
             // A missing object may exist now.
             for observed in self.observed.containers.values_mut() {
@@ -380,6 +394,7 @@ impl PodActor {
             }))
         });
         self.sandbox = Some(sandbox);
+        self.watch_data();
     }
 
     async fn event(&self, container: Option<&str>, warning: bool, reason: &str, message: String) {
@@ -479,6 +494,7 @@ impl PodActor {
         self.states = None;
         self.fencing = Default::default();
         self.storage = None;
+        self.data_watch = None;
 
         // A terminal pod's volumes are no longer read and may have filled the disk.
         let unused_volumes_dir = self.observed.end.is_some().then(|| self.paths.volumes());
@@ -580,6 +596,7 @@ impl PodActor {
         container.resources =
             allocated.as_ref().map(|container_resources| with_pod_limits(container_resources, pod_level.as_ref()));
         let restarts = self.seen(name).restarts;
+        let resumed_image = self.image_before_shutdown(&container);
 
         let uses_docker_backoff = crate::spec::docker::keeps_files(self.pod());
         let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
@@ -617,6 +634,7 @@ impl PodActor {
             sandbox,
             ip: self.observed.ip.clone(),
             processes_of,
+            resumed_image,
             cancel: tasks.cancel.clone(),
         };
         self.live.insert(name.to_owned(), tasks);

@@ -7,12 +7,14 @@ use crate::eviction::limit_events::report_pid_limit;
 use crate::life::addresses::PodIps;
 use crate::life::backoff::Backoff;
 use crate::life::backoff::DOCKER_RESET_AFTER_MS;
+use crate::life::listening::reports_ports;
 use crate::life::observed::{Exit, Sandbox, Stage, Volumes};
 use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
 use crate::logging::spawn_step;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
 use crate::spec::docker::{keeps_files, stays_exited};
+use crate::spec::ephemeral;
 use crate::spec::resources::containers;
 use crate::spec::translate::container_id;
 use crate::spec::translate::identity;
@@ -177,7 +179,7 @@ impl PodActor {
 
         let is_backing_off = observed.backoff.wait_ms > 0;
         let is_active = self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none();
-        if is_backing_off && will_restart && is_active {
+        if is_backing_off && will_restart && is_active && !self.is_suspended() {
             let id = identity(self.pod());
             let message =
                 format!("Back-off restarting failed container {name} in pod {}_{}({})", id.name, id.namespace, id.uid);
@@ -219,6 +221,7 @@ impl PodActor {
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,
             Event::Probe { name, attempt, update } => self.on_probe(&name, attempt, update).await,
             Event::Leased(request) => self.on_lease_confirmed(request),
+            Event::WroteData => self.observed.writes_data = Some(true),
             Event::Evicted(message) => {
                 self.fail(EVICTED, message).await;
             }
@@ -304,7 +307,11 @@ impl PodActor {
                 observed.image_ref = started.image_ref;
                 observed.image_backoff = Default::default();
                 observed.stage = Stage::Running { started_ms: now, killing: false };
+                if self.pod().spec.as_ref().is_some_and(|spec| ephemeral::find(spec, name).is_none()) {
+                    self.forget_ports();
+                }
                 self.start_probes(name, Duration::ZERO);
+                self.watch_data();
                 if let Some(cause) = started.hook_failure {
                     let grace =
                         self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
@@ -338,6 +345,24 @@ impl PodActor {
                 self.ended(name, exit).await;
             }
             Err(StartError::Cancelled) => observed.stage = Stage::default(),
+        }
+    }
+
+    /// A container has started. The status that makes the pod Ready must show that it does not listen yet.
+    pub(super) fn forget_ports(&mut self) {
+        self.observed.listening = reports_ports(self.pod()).then(Default::default);
+    }
+
+    pub(super) fn take_measured_ports(&mut self) {
+        let measured = self.measured_ports.borrow().clone();
+        let starts = self.observed.containers.values().filter_map(|observed| match observed.stage {
+            Stage::Running { started_ms, .. } => Some(started_ms),
+            _ => None,
+        });
+
+        if starts.max() == measured.started_ms {
+            tracing::debug!(ports = measured.ports.as_ref().map(ToString::to_string), "the pod's ports have changed");
+            self.observed.listening = measured.ports;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::PodActor;
 use crate::life::lease;
+use crate::life::listening::{PortReport, reports_ports};
 use crate::life::observed::{Sandbox, Stage, public_id};
 use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
@@ -128,6 +129,8 @@ impl PodActor {
             sandbox: self.sandbox.clone(),
             is_terminating: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,
+            ports: reports_ports(self.pod())
+                .then(|| PortReport { current: self.observed.listening.clone(), sender: self.measured_ports.clone() }),
             own_network: spec.host_network != Some(true),
             containers: spec_containers
                 .chain(ephemeral_containers)

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::life::allocation::PodAllocation;
 use crate::life::backoff::Backoff;
 use crate::life::fit::Occupant;
+use crate::life::listening::MeasuredPorts;
 use crate::life::observed::ObservedPod;
 use crate::pressure::conditions::PressureState;
 use crate::probes::probe::ProbeUpdate;
@@ -59,6 +60,8 @@ pub(super) enum Event {
     Leased(Option<String>),
     /// The pod exceeded a storage limit, with the eviction message.
     Evicted(String),
+    /// Its kept layers hold data.
+    WroteData,
 }
 
 /// Tasks tied to one container instance.
@@ -82,9 +85,12 @@ pub struct PodActor {
     pub(super) states: Option<watch::Receiver<RuntimeState>>,
     /// Monitors the pod's ephemeral storage usage.
     pub(super) storage: Option<AbortOnDropHandle<()>>,
+    pub(super) data_watch: Option<AbortOnDropHandle<()>>,
     /// Signals evictions and node shutdown.
     pub(super) pressure_state: watch::Receiver<PressureState>,
     pub(super) live: BTreeMap<String, ContainerTasks>,
+    /// The node sends the ports on which the pod listens here.
+    pub(super) measured_ports: watch::Sender<MeasuredPorts>,
     pub(super) reported: PodStatus,
     /// Whether this agent has sent that status.
     pub(super) has_reported: bool,

@@ -7,6 +7,7 @@ pub mod exclusion;
 pub mod fit;
 pub mod from_status;
 pub mod lease;
+pub mod listening;
 pub mod observed;
 pub mod plan;
 pub mod record;

@@ -8,6 +8,7 @@ use crate::outcome::PodOutcome;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use skiff_types::listening::PortSet;
 use std::collections::BTreeMap;
 
 /// The observed state of a pod.
@@ -45,8 +46,26 @@ pub struct ObservedPod {
     /// The active fencing lease request. No container runs without that lease, in this sandbox or a later one.
     #[serde(default)]
     pub lease: Option<String>,
+    /// The ports on which it has been seen to listen since a container last started, if it reports them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listening: Option<PortSet>,
+    /// Set while the pod waits for its machine.
+    #[serde(default)]
+    pub suspension: Option<Suspension>,
+    /// Whether its kept layers hold data. `None` if it has none.
+    #[serde(default)]
+    pub writes_data: Option<bool>,
     /// Cleanup is complete.
     pub cleaned: bool,
+}
+
+/// The progress of a pod through a shutdown that it outlives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Suspension {
+    /// It is not ready, and its containers stop at this time.
+    Stopping { at_ms: u64 },
+    /// The machine is back. Its containers start from the images that they ran.
+    Resuming,
 }
 
 /// The progress of a resize.

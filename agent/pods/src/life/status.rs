@@ -3,7 +3,8 @@
 //! Phases, conditions, reasons and messages match the kubelet's. A condition's transition time changes only when its
 //! value does.
 
-use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, public_id};
+use crate::life::listening::reports_ports;
+use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, Suspension, public_id};
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
@@ -22,6 +23,9 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use skiff_types::fencing::LEASED;
+use skiff_types::kept_files::WRITES_DATA;
+use skiff_types::listening::{LISTENING, PortSet};
+use skiff_types::pod_moves::AWAITS_MACHINE;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -100,11 +104,13 @@ pub fn status(
     }
 
     let is_terminal = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
-    let conditions = Conditions { pod, previous, now_ms, is_terminal, phase };
+    let conditions = Conditions { pod, previous, now_ms, is_terminal, phase, suspension: observed.suspension };
     let mut pod_conditions = conditions.all(spec, is_ready_to_start, is_initialized, &init_containers, &containers);
     pod_conditions.extend(conditions.resize(&observed.resize));
     pod_conditions.extend(conditions.restarting(restart_all_at_ms(spec, observed).is_some()));
     pod_conditions.extend(conditions.lease_condition(observed.lease.as_deref()));
+    pod_conditions.extend(conditions.listening(observed.listening.as_ref()));
+    pod_conditions.extend(observed.writes_data.map(|writes_data| conditions.writes_data(writes_data)));
     conditions.add_disruption(observed.disruption.as_deref(), &mut pod_conditions);
     status.conditions = Some(pod_conditions);
 
@@ -303,6 +309,7 @@ struct Conditions<'a> {
     now_ms: u64,
     is_terminal: bool,
     phase: &'static str,
+    suspension: Option<Suspension>,
 }
 
 impl Conditions<'_> {
@@ -344,6 +351,9 @@ impl Conditions<'_> {
             }
         };
         let ready = match (&containers_ready, unmet_gates.is_empty()) {
+            _ if self.suspension.is_some() && !self.is_terminal => {
+                Err((AWAITS_MACHINE, "The pod has stopped for a shutdown, and starts again on its machine".into()))
+            }
             (Err(cause), _) => Err(cause.clone()),
             (Ok(()), true) => Ok(()),
             (Ok(()), false) => Err((
@@ -388,7 +398,7 @@ impl Conditions<'_> {
         let is_owned = |kind: &str| {
             OWNED_CONDITIONS.contains(&kind)
                 || RESIZE.contains(&kind)
-                || [RESTARTING, LEASED, skiff_types::suspicion::SUSPECTED].contains(&kind)
+                || [RESTARTING, LEASED, WRITES_DATA, LISTENING, skiff_types::suspicion::SUSPECTED].contains(&kind)
         };
         api_conditions.into_iter().flatten().filter(move |condition| !is_owned(&condition.type_))
     }
@@ -420,6 +430,16 @@ impl Conditions<'_> {
             Some(request) => Some(self.build(LEASED, "True", "LeaseArmed", request.to_owned())),
             None => was_reported.then(|| self.build(LEASED, "False", "", String::new())),
         }
+    }
+
+    fn listening(&self, ports: Option<&PortSet>) -> Option<PodCondition> {
+        let ports = ports?;
+        let value = if ports.is_empty() { "False" } else { "True" };
+        reports_ports(self.pod).then(|| self.build(LISTENING, value, "", ports.to_string()))
+    }
+
+    fn writes_data(&self, holds: bool) -> PodCondition {
+        self.build(WRITES_DATA, if holds { "True" } else { "False" }, "", String::new())
     }
 
     /// Replaces any existing `DisruptionTarget` condition.

@@ -1,6 +1,7 @@
 //! In-memory index of the node's pods and containers, used by logs, exec and eviction. Each pod's actor updates its
 //! entry.
 
+use crate::life::listening::PortReport;
 use crate::objects::Key;
 use crate::spec::translate::PodPaths;
 use crate::storage::exposed;
@@ -11,6 +12,7 @@ use skiff_runtime::Pod as RuntimePod;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// A read-only snapshot of a pod.
 #[derive(Clone, Default)]
@@ -29,6 +31,8 @@ pub struct PodSnapshot {
     pub is_torn_down: bool,
     /// The pod does not use host networking.
     pub own_network: bool,
+    /// Set if its status has the ports on which it listens.
+    pub ports: Option<PortReport>,
     /// Named containers in spec order, main containers first.
     pub containers: Vec<(String, ContainerSnapshot)>,
 }
@@ -74,21 +78,39 @@ pub struct ContainerSnapshot {
 
 /// All pods by namespace and name.
 #[derive(Clone, Default)]
-pub struct PodDirectory(Arc<Mutex<BTreeMap<Key, PodSnapshot>>>);
+pub struct PodDirectory {
+    pods: Arc<Mutex<BTreeMap<Key, PodSnapshot>>>,
+    reporter_changed: Arc<Notify>,
+}
 
 impl PodDirectory {
     /// Inserts or updates a pod. Of two pods with one name, the one with a sandbox is listed.
     pub fn set(&self, key: &Key, pod: PodSnapshot) {
-        let mut pods = self.0.lock();
+        let mut pods = self.pods.lock();
         let is_other_running = pods.get(key).is_some_and(|other| other.uid != pod.uid && other.sandbox.is_some());
         if pod.sandbox.is_some() || !is_other_running {
+            if pod.ports.is_some() {
+                self.reporter_changed.notify_one();
+            }
             pods.insert(key.clone(), pod);
         }
     }
 
+    /// The pods that report their ports and are not stopping.
+    pub fn port_reporters(&self) -> Vec<(Key, PodSnapshot)> {
+        let pods = self.pods.lock();
+        let reporters = pods.iter().filter(|(_, pod)| pod.ports.is_some() && !pod.is_terminating);
+        reporters.map(|(key, pod)| (key.clone(), pod.clone())).collect()
+    }
+
+    /// Waits until one of those may have changed since the last call. It serves one caller.
+    pub async fn port_reporter_changed(&self) {
+        self.reporter_changed.notified().await;
+    }
+
     /// Removes a pod, unless another with the same name has replaced it.
     pub fn remove(&self, key: &Key, uid: &str) {
-        let mut pods = self.0.lock();
+        let mut pods = self.pods.lock();
         if pods.get(key).is_some_and(|pod| pod.uid == uid) {
             pods.remove(key);
         }
@@ -96,13 +118,13 @@ impl PodDirectory {
 
     /// Every pod of the node, in the order of their names.
     pub fn all(&self) -> Vec<(Key, PodSnapshot)> {
-        let pods = self.0.lock();
+        let pods = self.pods.lock();
         pods.iter().map(|(key, pod)| (key.clone(), pod.clone())).collect()
     }
 
     /// A pod by namespace and name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<PodSnapshot> {
-        let pods = self.0.lock();
+        let pods = self.pods.lock();
         pods.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 }

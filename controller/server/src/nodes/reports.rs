@@ -4,10 +4,11 @@ use jiff::Timestamp;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 use skiff_types::cut_off::PODS_UNREACHABLE;
+use skiff_types::listening::LISTENING;
 use skiff_types::suspicion::SUSPECTED;
 
-/// Pod conditions that only the node reports, and only while they are true.
-const NODE_OWNED_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+/// Pod conditions that only the node reports, and only while they apply.
+const NODE_OWNED_CONDITIONS: [&str; 3] = ["PodResizePending", "PodResizeInProgress", LISTENING];
 
 /// Merges an agent's report into a node status, preserving unreported fields.
 pub fn node_status(reported: &Value, stored: &Value) -> Value {

@@ -31,6 +31,9 @@ const SETTINGS: &[Declaration] = &[
     annotation("skiff.dev/failover", &["Pod", "Namespace"], &[Users],
         "`fence` or `wait` selects the [failover policy](failover.md#fencing). On a pod, `spare` allows a \
          [spare](failover.md#spare-replicas) despite a writable `hostPath`"),
+    annotation("skiff.dev/await-ports", &["Pod", "Deployment"], &[Users],
+        "With `false`, a pod without a readiness probe [serves](failover.md#when-a-pod-serves) as soon as it runs. \
+         `skiff compose` sets it on a Deployment whose new version no longer publishes a port"),
     annotation("skiff.dev/no-backup", &["PersistentVolumeClaim", "Namespace", "Pod"], &[Users],
         "[Leaves its data out of backups](../tasks/backup-restore.md#what-is-covered), and out of their problems"),
     annotation("skiff.dev/backup-pause", &["Pod"], &[Users],
@@ -52,7 +55,7 @@ const SETTINGS: &[Declaration] = &[
          restart"),
     annotation("skiff.dev/keep-files", &["Pod"], &[Users],
         "`true` keeps the writable layer and image of a container that restarts within its sandbox, and backs off \
-         from 0.2 s to a minute. With a hexadecimal key, the layers also pass to the node's next pod with that key, \
+         from 0.2 s to a minute. With a hexadecimal key, the layers also pass to the next pod with that key, \
          for as long as a Service of the namespace has the same annotation, and unless [disk \
          pressure](../tasks/nodes.md#eviction) evicts them"),
     annotation("skiff.dev/devices", &["Pod"], &[Users],
@@ -174,6 +177,8 @@ const STATE: &[Declaration] = &[
 
 #[rustfmt::skip]
 const WRITTEN_BY_SKIFF: &[Declaration] = &[
+    annotation("skiff.dev/kept-layers", &["Service"], &[Controllers, Administrators],
+        "The nodes that have the current [files outside volumes](../tasks/compose.md#files-outside-volumes), as JSON"),
     annotation("skiff.dev/used-folders", &["Service"], &[Controllers, Administrators],
         "The [Compose folders](../tasks/backup-restore.md#compose-folders) that have existed, for which pods wait \
          on a new machine"),
@@ -194,6 +199,8 @@ const WRITTEN_BY_SKIFF: &[Declaration] = &[
         "A pod has run on this `local-path` volume, so it is [never recreated](../tasks/missing-data.md)"),
     annotation("skiff.dev/move", &["Pod"], &[Controllers, Administrators],
         "The cause and the stage of its [move](../tasks/nodes.md#how-pods-move) to another node, as JSON"),
+    annotation("skiff.dev/expected-ports", &["ReplicaSet"], &[Controllers, Users],
+        "The ports on which this version of a Compose service, or the one before it, has listened"),
     annotation("skiff.dev/spare-for", &["Pod"], &[Controllers], "The UID of the pod that this spare replaces"),
     annotation("skiff.dev/replaces", &["Pod"], &[Controllers], "The UID of the fenced pod that this pod replaces"),
     annotation("skiff.dev/original-images", &["Pod"], &[Controllers],
