@@ -88,6 +88,9 @@ mod replica_failure;
 mod replicaset;
 mod revisions;
 mod roles;
+pub mod serving;
+#[cfg(test)]
+mod serving_tests;
 mod stalled;
 mod statefulset;
 #[cfg(test)]

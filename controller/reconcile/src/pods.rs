@@ -3,7 +3,8 @@
 use crate::action::{Action, Context, EventNote, time};
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Service, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Service, ServicePort, Taint, Toleration};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_json::json;
 use skiff_types::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, Resource};
@@ -98,6 +99,22 @@ pub fn selects(service: &Service, labels: Option<&Labels>) -> bool {
         return false;
     };
     selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
+}
+
+/// The Service's ports, each with the number that it leads to in the pod. Names that the pod lacks are left out.
+pub fn target_ports<'a>(service: &'a Service, pod: &'a Pod) -> impl Iterator<Item = (&'a ServicePort, i32)> {
+    let named = std::cell::LazyCell::new(|| pod.spec.named_ports());
+
+    service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).filter_map(move |port| {
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        let number = match &port.target_port {
+            _ if skiff_types::bug!("target_port_ignored") => port.port,
+            None | Some(IntOrString::Int(0)) => port.port,
+            Some(IntOrString::Int(number)) => *number,
+            Some(IntOrString::String(name)) => *named.get(&(name.as_str(), protocol))?,
+        };
+        Some((port, number))
+    })
 }
 
 /// Sets the `DisruptionTarget` condition, which Job pod failure policies match on.

@@ -1,13 +1,18 @@
 //! Finds the states in which a rollout cannot finish, each with the time that it gets to resolve itself.
 
-use super::rollout::{Rollout, condition, final_exit_code, is_true, statuses};
+use super::rollout::{Rollout, awaited_ports, condition, final_exit_code, is_true, statuses};
 use skiff_json::Value;
 use skiff_objects::messages;
+use skiff_types::listening::{AWAIT_PORTS, LISTENING};
 use skiff_types::{compose, meta};
 
 /// Pod annotation with `CONTAINER=SECONDS` pairs: how long a container may run without being ready.
 const READY_WITHIN: &str = "skiff.dev/ready-within";
 const UNHEALTHY: &str = "is unhealthy";
+const NOT_LISTENING: &str = "does not listen";
+/// A new version may take this much longer to listen than the pods that it replaces did.
+const LISTEN_MARGIN_SECONDS: u64 = 90;
+const PREVIOUS_START_MAX_SECONDS: i64 = 420;
 /// For a state that another controller may be about to resolve.
 const SHORT_SECONDS: u64 = 5;
 /// Covers the first retry of a node or a controller.
@@ -30,7 +35,7 @@ pub struct Problem {
 impl Problem {
     /// Whether a sound container also passes through this state.
     pub fn is_normal_at_start(&self) -> bool {
-        self.state == UNHEALTHY
+        self.state == UNHEALTHY || self.state == NOT_LISTENING
     }
 }
 
@@ -97,6 +102,12 @@ fn container_problem(pod: &Value, status: &Value, is_job: bool) -> Option<Proble
 
 fn with_location(problem: Problem, pod: &Value, status: &Value) -> Problem {
     Problem { pod: meta::name(pod).into(), container: meta::str_at(status, &["name"]).into(), ..problem }
+}
+
+/// How long a pod without a probe has run before it listened.
+fn seconds_until_listening(pod: &Value) -> Option<u64> {
+    let since = |name| meta::time_at(condition(pod, name, "True")?, &["lastTransitionTime"]);
+    u64::try_from(since(LISTENING)?.duration_since(since("Ready")?).as_secs().min(PREVIOUS_START_MAX_SECONDS)).ok()
 }
 
 impl Rollout<'_> {
@@ -169,6 +180,34 @@ impl Rollout<'_> {
         is_blocked.then(|| with_location(problem("cannot mount a volume", event, RETRY_SECONDS), pod, &Value::Null))
     }
 
+    /// The pods that run, but do not listen where the previous version did.
+    fn port_problems(self, pods: &[&Value]) -> Vec<Problem> {
+        let history = self.history();
+        let Some((newest, older)) = history.split_first() else { return Vec::new() };
+        let patience_seconds = std::cell::LazyCell::new(|| {
+            let previous =
+                self.pods.iter().filter(|pod| older.iter().any(|revision| self.is_of_revision(pod, revision)));
+            previous.filter_map(seconds_until_listening).max().unwrap_or(0) + LISTEN_MARGIN_SECONDS
+        });
+
+        let mut found = Vec::new();
+        for pod in pods {
+            let Some(ports) = awaited_ports(pod, newest) else { continue };
+            let detail = format!(
+                " on {ports}, where the previous version did; it must bind to 0.0.0.0, not to localhost. If it starts \
+                 slowly, give it a healthcheck; if it needs no port, the annotation {AWAIT_PORTS}: \"false\""
+            );
+            let problem =
+                Problem { state: NOT_LISTENING, detail, patience_seconds: *patience_seconds, ..Problem::default() };
+            let container = match meta::list_at(pod, &["status", "containerStatuses"]) {
+                [only] => only,
+                _ => &Value::Null,
+            };
+            found.push(with_location(problem, pod, container));
+        }
+        found
+    }
+
     pub fn problems(self) -> Vec<Problem> {
         if !self.is_observed() || self.hold().is_some() {
             return Vec::new();
@@ -190,6 +229,7 @@ impl Rollout<'_> {
             found.extend(self.missing_source(pod));
         }
         found.extend(self.capacity_problems(&pods));
+        found.extend(self.port_problems(&pods));
         found.extend(self.verdict());
         found
     }

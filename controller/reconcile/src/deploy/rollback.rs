@@ -6,7 +6,7 @@
 //! A rollback reverts the template in the spec, unless its owner would not notice that or would apply it again. Then
 //! the spec stays, and the controllers run the target revision in its place.
 
-use super::rollout::{Rollout, TEMPLATE_HASH, is_true, revision_number};
+use super::rollout::{Rollout, TEMPLATE_HASH, awaited_ports, is_true, revision_number};
 use super::{Problem, cause, ownership, reload};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -94,8 +94,11 @@ pub fn plan(rollout: Rollout<'_>, problem: &Problem, now: Timestamp) -> Option<V
     let accepted = ACCEPTED_REVISION.get(rollout.workload);
     let is_recent = meta::creation_timestamp(current).is_some_and(|at| now < meta::seconds_after(at, RECENT_SECONDS));
 
-    let serves =
-        |revision| rollout.pods.iter().any(|pod| rollout.is_of_revision(pod, revision) && is_true(pod, "Ready"));
+    let serves = |revision| {
+        rollout.pods.iter().any(|pod| {
+            rollout.is_of_revision(pod, revision) && is_true(pod, "Ready") && awaited_ports(pod, revision).is_none()
+        })
+    };
     let working = older.iter().find(|revision| Some(meta::name(revision)) == accepted || serves(revision));
     let target = working.or(older.first().filter(|_| accepted.is_none() && is_recent))?;
 

@@ -3,6 +3,7 @@
 use crate::stalled::STALLED;
 use skiff_json::Value;
 use skiff_objects::selector::LabelSelector;
+use skiff_types::listening::{EXPECTED_PORTS, LISTENING, PortSet};
 use skiff_types::rollback::Rollback;
 use skiff_types::{compose, meta};
 
@@ -80,6 +81,19 @@ fn has_started(pod: &Value) -> bool {
 pub(super) fn revision_number(revision: &Value) -> i64 {
     let annotated = meta::annotation(revision, "deployment.kubernetes.io/revision").and_then(|text| text.parse().ok());
     revision["revision"].as_i64().or(annotated).unwrap_or(0)
+}
+
+/// The ports of the previous version that a Ready pod lacks, while its ReplicaSet waits for them. The controller
+/// [decides](crate::serving) that, and reports it as fewer available than ready replicas.
+pub(super) fn awaited_ports(pod: &Value, revision: &Value) -> Option<PortSet> {
+    let expected = PortSet::parse(meta::annotation(revision, EXPECTED_PORTS)?);
+    let report = condition(pod, LISTENING, "True").or(condition(pod, LISTENING, "False"))?;
+    let open = PortSet::parse(meta::str_at(report, &["message"]));
+    let missing: PortSet = expected.iter().filter(|port| open.lacks(*port)).collect();
+
+    let status = &revision["status"];
+    let is_waiting = status["availableReplicas"].as_u64() < status["readyReplicas"].as_u64();
+    (is_waiting && is_true(pod, "Ready") && !missing.is_empty()).then_some(missing)
 }
 
 fn is_controlled_by(object: &Value, owner: &Value) -> bool {
@@ -206,6 +220,11 @@ impl<'a> Rollout<'a> {
             let ready = pods.iter().filter(|pod| is_true(pod, "Ready")).count();
             format!("{ready} of {} updated pods ready", self.desired().1)
         };
+
+        let newest = self.history().first().copied();
+        if let Some(ports) = pods.iter().find_map(|pod| awaited_ports(pod, newest?)) {
+            return format!("waiting until it listens on {ports}");
+        }
 
         let waiting = pods.iter().find_map(|pod| match condition(pod, "PodScheduled", "False") {
             Some(unscheduled) => unscheduled["reason"].as_str(),

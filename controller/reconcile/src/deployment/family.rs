@@ -2,6 +2,7 @@
 
 use crate::action::{Action, EventNote};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_types::rollback::Rollback;
 use skiff_view::{Key, Resource};
 use std::collections::BTreeSet;
@@ -49,6 +50,14 @@ impl DeploymentState<'_> {
     pub fn is_recreate(&self) -> bool {
         self.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
     }
+}
+
+pub fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
+    meta.annotations.as_ref().and_then(|annotations| annotations.get(name)).map(String::as_str)
+}
+
+pub fn revision(meta: &ObjectMeta) -> i64 {
+    annotation(meta, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 pub(crate) fn replicas(set: &ReplicaSet) -> i32 {

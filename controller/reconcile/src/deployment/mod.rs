@@ -5,22 +5,28 @@
 
 mod conditions;
 mod family;
+mod ports;
 mod replica_sets;
 mod rolling;
 #[cfg(test)]
 mod tests;
 
 use crate::action::{Context, Plan};
+use crate::clock::after;
 use crate::owned::{self, Claim, claim, matches, owner_reference};
 use crate::{Controller, Reads};
 pub use family::{DESIRED, MAX, REVISION, resource};
 pub(crate) use family::{DeploymentState, event, replicas};
+use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 pub(crate) use replica_sets::scale_to;
 use skiff_types::rollback::Rollback;
 use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// A ReplicaSet's stale status can become right again without a write.
+const STATUS_POLL: SignedDuration = SignedDuration::from_secs(1);
 
 pub(crate) struct Deployments;
 
@@ -80,6 +86,11 @@ impl Controller for Deployments {
 
         let mut state = gather(context.view, deployment, spec, &mut plan);
         if deployment.metadata.deletion_timestamp.is_none() {
+            if let Some(write) = ports::record(context.view, &state) {
+                plan.push(write);
+                return plan;
+            }
+
             if spec.paused == Some(true) || replica_sets::is_scaling(&state) {
                 replica_sets::sync_revision(&mut state, false, &mut plan);
                 rolling::scale(&mut state, &mut plan);
@@ -87,7 +98,11 @@ impl Controller for Deployments {
                 recreate(context, &mut state, &mut plan);
             } else {
                 replica_sets::sync_revision(&mut state, true, &mut plan);
-                rolling::step(&mut state, &mut plan);
+                if ports::has_stale_status(context.view, &state) {
+                    plan.requeue_at(after(context.now, STATUS_POLL));
+                } else {
+                    rolling::step(&mut state, &mut plan);
+                }
             }
             replica_sets::clean_up(&state, &mut plan);
         }

@@ -1,5 +1,7 @@
 //! A Deployment's ReplicaSets: template matching, creation and naming, revisions, and history cleanup.
 
+use super::family::{annotation, revision};
+use super::ports;
 use super::rolling::max_surge;
 use super::{DESIRED, DeploymentState, MAX, REVISION, event, replicas};
 use crate::action::{Action, Plan, value};
@@ -9,6 +11,7 @@ use crate::revisions::template_hash;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_types::listening::EXPECTED_PORTS;
 use skiff_view::Key;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,14 +40,6 @@ pub(crate) fn scale_to(state: &DeploymentState<'_>, set: &Arc<ReplicaSet>, to: i
 }
 
 const HASH_LABEL: &str = "pod-template-hash";
-
-fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    meta.annotations.as_ref().and_then(|annotations| annotations.get(name)).map(String::as_str)
-}
-
-pub fn revision(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
-}
 
 /// Whether a ReplicaSet has this template, ignoring the `pod-template-hash` label.
 pub fn same_template(spec: &DeploymentSpec, set: &ReplicaSet) -> bool {
@@ -81,7 +76,8 @@ pub fn annotate_size(set: &mut ReplicaSet, state: &DeploymentState<'_>) -> bool 
 
 /// The Deployment annotations that are copied to its ReplicaSets.
 fn inherited_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
-    const NOT_INHERITED: [&str; 5] = [
+    const NOT_INHERITED: [&str; 6] = [
+        EXPECTED_PORTS,
         REVISION,
         DESIRED,
         MAX,
@@ -157,6 +153,7 @@ fn create(state: &mut DeploymentState<'_>, next_revision: i64, plan: &mut Plan) 
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.into(), hash.clone());
     let mut annotations = inherited_annotations(&deployment.metadata);
     annotations.insert(REVISION.into(), next_revision.to_string());
+    annotations.extend(ports::for_new_version(state).map(|ports| (EXPECTED_PORTS.into(), ports.into())));
 
     let mut set = ReplicaSet {
         metadata: ObjectMeta {

@@ -4,13 +4,15 @@
 //! endpoints: if every ready pod is on a lost node, they all stay, so that an isolated control plane cannot break a
 //! working Service.
 //!
+//! A replacement that does not [listen](crate::serving) yet gets no traffic while another pod does. Without another, it
+//! is an endpoint at once, so that no client waits for its node's report.
+//!
 //! A Service can also fall back to unready pods while no pod serves.
 
 use crate::action::Context;
-use crate::{nodes, pods};
+use crate::{nodes, pods, serving};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_types::bug;
 use skiff_types::compose::FALL_BACK_TO_UNREADY;
 use skiff_view::{Key, Lease, Pod, Trouble};
@@ -49,7 +51,10 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
     let was_ready = |pod: &Pod| pod.is_ready() || pods::unready_reason(pod) == Some(nodes::NODE_LOST);
     let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(context, pod);
     let should_keep_lost_pods = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
-    let serves = |pod: &Pod| is_healthy(pod) || (should_keep_lost_pods && was_ready(pod));
+    let listens = |pod: &Pod| serving::listens_for(context.view, pod, service);
+    let has_listener = candidates.iter().any(|pod| is_healthy(pod) && listens(pod));
+    let serves =
+        |pod: &Pod| (is_healthy(pod) || (should_keep_lost_pods && was_ready(pod))) && (!has_listener || listens(pod));
 
     let falls_back = is_set(FALL_BACK_TO_UNREADY) && !candidates.iter().any(|pod| serves(pod));
     let fallbacks = if falls_back { fallback_pods(context, &candidates) } else { Vec::new() };
@@ -118,20 +123,11 @@ pub(super) struct ResolvedPort {
 pub(super) type Ports = Vec<ResolvedPort>;
 
 pub(super) fn ports_of(service: &Service, pod: &Pod) -> Ports {
-    let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
-    let named = std::cell::LazyCell::new(|| pod.spec.named_ports());
-
-    let resolve = |port: &ServicePort| {
+    let resolve = |(port, number): (&ServicePort, i32)| {
         let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
-        let number = match &port.target_port {
-            _ if bug!("target_port_ignored") => port.port,
-            None | Some(IntOrString::Int(0)) => port.port,
-            Some(IntOrString::Int(number)) => *number,
-            Some(IntOrString::String(name)) => *named.get(&(name.as_str(), protocol.as_str()))?,
-        };
-        Some(ResolvedPort { name: port.name.clone(), protocol, number, app_protocol: port.app_protocol.clone() })
+        ResolvedPort { name: port.name.clone(), protocol, number, app_protocol: port.app_protocol.clone() }
     };
-    ports.into_iter().flatten().filter_map(resolve).collect()
+    pods::target_ports(service, pod).map(resolve).collect()
 }
 
 pub(super) fn reference(pod: &Pod) -> ObjectReference {

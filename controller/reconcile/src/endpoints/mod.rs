@@ -36,6 +36,7 @@ impl Controller for ServiceEndpoints {
             ("", "endpoints"),
             ("discovery.k8s.io", "endpointslices"),
             ("", "nodes"),
+            ("apps", "replicasets"),
         ])
     }
 
@@ -62,6 +63,15 @@ impl Controller for ServiceEndpoints {
                     .collect();
                 keys.dedup();
                 keys
+            }
+            "replicasets" => {
+                let set = view.replica_sets.get(&change.key).filter(|set| set.expected_ports.is_some());
+                let Some(set) = set else { return Vec::new() };
+                let services = view.services.namespace(namespace);
+                services
+                    .filter(|(_, service)| selects(service, Some(&set.packed.labels)))
+                    .map(|(key, _)| key.clone())
+                    .collect()
             }
             "endpoints" => vec![change.key.clone()],
             "nodes" => {

@@ -8,6 +8,7 @@ use crate::action::{Context, time};
 use crate::clock::after;
 use crate::failover::{Policy, policy};
 use crate::pods::{is_active, selects};
+use crate::serving::listens_for;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, PodTemplateSpec, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -30,7 +31,7 @@ pub(super) fn replacing_since(context: &Context<'_>, service: &Service, slices: 
     let namespace = service.metadata.namespace.as_deref()?;
     let selector = service.spec.as_ref()?.selector.as_ref()?;
     let active = || context.view.pods_labelled(namespace, selector).map(|(_, pod)| &**pod).filter(|pod| is_active(pod));
-    if active().any(|pod| pod.is_ready() && !is_down(context, pod)) {
+    if active().any(|pod| pod.is_ready() && !is_down(context, pod) && listens_for(context.view, pod, service)) {
         return None;
     }
 

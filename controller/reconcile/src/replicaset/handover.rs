@@ -7,10 +7,11 @@ use crate::clock::after;
 use crate::failover::{Policy, Wait, policy};
 use crate::moves::destinations;
 use crate::moves::request::{self, POLL};
-use crate::{parent, pods};
+use crate::{parent, pods, serving};
 use jiff::SignedDuration;
 use skiff_types::bug;
 use skiff_types::fencing::Failover;
+use skiff_types::listening::PortSet;
 use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
@@ -85,9 +86,9 @@ impl ReplicaSetState<'_> {
 
 impl Handover<'_> {
     fn stage(&self, context: &Context<'_>, min_ready_seconds: i32, plan: &mut Plan) -> (Stage, String) {
-        let Some(spare) =
-            self.spares.iter().min_by_key(|spare| (!self.is_elsewhere(context, spare), !spare.is_ready()))
-        else {
+        let Some(spare) = self.spares.iter().min_by_key(|spare| {
+            (!self.is_elsewhere(context, spare), !spare.is_ready(), !serving::serves(context.view, spare))
+        }) else {
             return self.stage_without_spare(context);
         };
         let name = &spare.identity.key.name;
@@ -95,7 +96,7 @@ impl Handover<'_> {
         if !self.is_elsewhere(context, spare) {
             return (Stage::Unplaced, format!("its spare {name} is on a node that it must leave too"));
         }
-        match pods::availability(context, spare, min_ready_seconds) {
+        match serving::availability(context, spare, min_ready_seconds) {
             Ok(()) => return (Stage::Replaced, format!("its spare {name} serves")),
             Err(_) if bug!("moved_before_the_spare_serves") => return (Stage::Replaced, String::new()),
             Err(Some(available_at)) => plan.requeue_at(available_at),
@@ -104,16 +105,31 @@ impl Handover<'_> {
 
         let awaits_claims =
             (!spare.ephemeral.is_empty() || !spare.devices.is_empty()) && request::age(spare, context.now) < CLAIMS_MAX;
-        let failure = request::failure(spare, context.now, self.start_max()).filter(|_| !spare.is_ready());
+        let missing = if spare.is_ready() { serving::missing_ports(context.view, spare) } else { PortSet::default() };
+        let failure = self.failure(context, spare, &missing);
         if !self.original.is_ready() {
             (Stage::Released, "it is not ready".into())
         } else if let Some(why) = request::why_unschedulable(spare).filter(|_| !awaits_claims) {
             (Stage::Unplaced, format!("its spare {name} finds no node: {why}"))
         } else if let Some(failure) = failure {
             (Stage::Failing, format!("its spare {name} {failure}"))
+        } else if !missing.is_empty() {
+            (Stage::Starting, format!("its spare {name} does not listen on {missing} yet"))
         } else {
             (Stage::Starting, format!("its spare {name} is starting"))
         }
+    }
+
+    /// Why the spare is no longer expected to serve. `missing` are the ports that it lacks although it is Ready.
+    fn failure(&self, context: &Context<'_>, spare: &Pod, missing: &PortSet) -> Option<String> {
+        let start_max = self.start_max();
+        if !missing.is_empty() && request::age(spare, context.now) >= start_max {
+            return Some(format!("does not listen on {missing} after {} s", start_max.as_secs()));
+        }
+        if spare.is_ready() && missing.is_empty() {
+            return None;
+        }
+        request::failure(spare, context.now, start_max)
     }
 
     fn stage_without_spare(&self, context: &Context<'_>) -> (Stage, String) {
@@ -147,7 +163,7 @@ impl Handover<'_> {
     }
 
     fn start_max(&self) -> SignedDuration {
-        let times = pods::ready_since(self.original).zip(self.original.created);
+        let times = pods::ready_since(self.original).max(self.original.listening_since).zip(self.original.created);
         let took = times.map_or(SignedDuration::ZERO, |(ready, created)| ready.duration_since(created));
         took.clamp(SignedDuration::ZERO, ORIGINAL_START_MAX) + START_MARGIN
     }

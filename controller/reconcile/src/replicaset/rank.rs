@@ -18,6 +18,8 @@ pub struct Rank {
     is_ready: bool,
     /// The pod's deletion cost annotation.
     cost: i64,
+    /// Without a probe, a Ready pod may still be starting.
+    may_listen: bool,
     /// Related pods on the same node. Deleting these first improves spreading.
     colocated: Reverse<usize>,
     /// The most recently ready pod is deleted first.
@@ -40,6 +42,7 @@ pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
         },
         is_ready: (pod.is_ready() && !pod.is_suspected) ^ skiff_types::bug!("ready_pods_go_first"),
         cost: pod.deletion_cost,
+        may_listen: pod.listening.as_ref().is_none_or(|ports| !ports.is_empty()),
         colocated: Reverse(pod.node.as_deref().and_then(|node| per_node.get(node)).copied().unwrap_or(0)),
         ready_since: Reverse(pods::ready_since(pod).unwrap_or(Timestamp::MAX)),
         restarts: Reverse(pod.restarts),

@@ -11,7 +11,7 @@ use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::failover::{Policy, policy};
 use crate::moves::{may_run_twice, request};
-use crate::{nodes, parent, pods};
+use crate::{nodes, parent, pods, serving};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use skiff_types::fencing::is_unreachable;
@@ -65,7 +65,7 @@ fn spare_due(context: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
 /// Whether a pod on a live node makes its later spares unnecessary.
 fn takes_over(context: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
     let node = pod.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
-    pods::availability(context, pod, 0).is_ok()
+    serving::availability(context, pod, 0).is_ok()
         || !spares.iter().any(|spare| spare.is_ready())
         || node
             .and_then(|node| nodes::ready_since(node))
@@ -126,6 +126,7 @@ impl ReplicaSetState<'_> {
         }
 
         match spare_due(context, newest) {
+            _ if nodes::waits_for_boot(context, newest) => plan.requeue_at(after(context.now, POLL)),
             Some(due) if due <= context.now => {
                 let images = pods.iter().find(|pod| pod.images.is_some());
                 let Some(object) = self.spare(context, newest, images.map(|pod| &**pod)) else { return };

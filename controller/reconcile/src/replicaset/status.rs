@@ -2,8 +2,8 @@
 
 use super::{ReplicaSetState, SETS};
 use crate::action::{Action, Context, Plan};
-use crate::pods;
 use crate::replica_failure::FAILURE;
+use crate::serving;
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use skiff_view::Pod;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub fn status(
 
     let mut available = 0;
     for pod in active {
-        match pods::availability(context, pod, spec.min_ready_seconds.unwrap_or(0)) {
+        match serving::availability(context, pod, spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => available += 1,
             Err(Some(available_at)) => plan.requeue_at(available_at),
             Err(None) => {}
