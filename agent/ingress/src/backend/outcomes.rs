@@ -85,7 +85,7 @@ impl Attempt<'_> {
         self.outcomes.record(has_failed, status.map(|_| path));
     }
 
-    /// The client's own request was at fault.
+    /// The client's own request was at fault, or the pod is still starting.
     pub fn discard(mut self) {
         self.started = None;
     }

@@ -17,6 +17,8 @@ const PROBE_LIFETIME: Duration = Duration::from_millis(500);
 pub struct Reachability {
     /// The first of the connection failures in a row, and the kind of the latest.
     failing: Mutex<Option<(Instant, ErrorKind)>>,
+    accepted_at: Mutex<Option<Instant>>,
+    recovered_at: Mutex<Option<Instant>>,
     probed: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
@@ -24,6 +26,12 @@ impl Reachability {
     /// Records an attempt to connect.
     pub fn record(&self, failure: Option<ErrorKind>, now: Instant) {
         let mut failing = self.failing.lock();
+        if failure.is_none() {
+            *self.accepted_at.lock() = Some(now);
+            if failing.is_some() {
+                *self.recovered_at.lock() = Some(now);
+            }
+        }
         *failing = failure.map(|kind| (failing.map_or(now, |(since, _)| since), kind));
     }
 
@@ -32,6 +40,17 @@ impl Reachability {
     pub fn news_due(&self) -> Option<Instant> {
         let (since, kind) = (*self.failing.lock())?;
         Some(since + if is_silence(kind) { SILENCE_REPORTED_WITHIN } else { EXIT_REPORTED_WITHIN })
+    }
+
+    /// Whether the pod has refused the latest connection, and accepted none since this time.
+    pub fn only_refuses_since(&self, since: Instant) -> bool {
+        let refuses = self.failing.lock().is_some_and(|(_, kind)| kind == ErrorKind::ConnectionRefused);
+        refuses && self.accepted_at.lock().is_none_or(|accepted_at| accepted_at < since)
+    }
+
+    /// When the pod last accepted a connection after a failure.
+    pub fn recovered_at(&self) -> Option<Instant> {
+        *self.recovered_at.lock()
     }
 
     /// Whether the pod has neither accepted nor refused the latest connection.

@@ -29,6 +29,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A terminating pod that still accepts connections after this time is not about to exit at its signal.
 const EXIT_TIME: Duration = Duration::from_secs(1);
+/// A request pauses after this many new pods have refused it.
+const STARTING_PODS_MAX: usize = 8;
 
 /// A Service's endpoints, with the protocol and TLS settings for this request.
 pub struct Upstream<'t> {
@@ -81,11 +83,13 @@ struct History<'a> {
     excused: Vec<SocketAddr>,
     /// Pods that could not be reached. A held request tries them again.
     unreached: Vec<SocketAddr>,
+    /// The same for new pods that do not listen yet. They do not count toward the limit of attempts.
+    starting: Vec<SocketAddr>,
     /// The number of endpoints at the latest choice, unless that was the first.
     pod_count: Option<usize>,
     /// The response if no other pod is found.
     failure: Option<LocalReply>,
-    /// Until when the servers may yet report the loss of a pod that has failed the request.
+    /// Until when the servers may yet report the loss of a pod that has failed the request, or a new one may listen.
     news_due: Option<Instant>,
     must_not_wait: bool,
     has_waited: bool,
@@ -174,11 +178,12 @@ impl<'a> Attempts<'a> {
             history.tried.retain(|pod| backend.endpoints.contains(pod));
         }
 
-        let failed = [&history.tried[..], &history.unreached].concat();
-        if failed.len() >= self.upstream.retries.pods_max {
+        let failure_count = history.tried.len() + history.unreached.len();
+        if failure_count >= self.upstream.retries.pods_max || history.starting.len() >= STARTING_PODS_MAX {
             return None;
         }
 
+        let failed = [&history.tried[..], &history.unreached, &history.starting].concat();
         let healthy: Vec<_> = backend.healthy().collect();
         let preferred = self.upstream.preferred.filter(|pod| healthy.contains(pod));
         let choices = [preferred.as_slice(), &healthy, &backend.endpoints];
@@ -221,10 +226,11 @@ impl<'a> Attempts<'a> {
             return Err(history.failure.take().filter(|_| !is_replacing).unwrap_or(late));
         }
 
-        let is_idle = is_replacing && history.unreached.is_empty();
+        let is_idle = is_replacing && history.unreached.is_empty() && history.starting.is_empty();
         let until = if is_idle { *deadline } else { (now + RECONNECT_INTERVAL).min(*deadline) };
         let _ = timeout_at(until, latest.changed_from(backend)).await;
         history.unreached.clear();
+        history.starting.clear();
         Ok(())
     }
 
@@ -290,6 +296,14 @@ impl<'a> Attempts<'a> {
         self.repeat == Repeat::Always && after_error && pods_max > 1
     }
 
+    /// If the error only shows that a new pod does not listen yet: the time until which that is expected.
+    pub fn start_deadline(&self, pod: &PodEndpoint, error: &SendError) -> Option<Instant> {
+        let arrival = self.tables.borrow().arrival(self.upstream.service, pod.address)?;
+        let deadline = arrival + self.upstream.hold_timeout;
+        let is_refused = matches!(error, SendError::NotSent { .. }) && pod.reachability.only_refuses_since(arrival);
+        (is_refused && Instant::now() < deadline).then_some(deadline)
+    }
+
     /// Records a failure. The error is the response if it is final.
     pub fn failed(&mut self, pod: &PodEndpoint, error: SendError) -> Result<(), LocalReply> {
         if matches!(error, SendError::Stale { .. }) {
@@ -314,11 +328,17 @@ impl<'a> Attempts<'a> {
     fn should_retry(&mut self, pod: &PodEndpoint, error: &SendError) -> bool {
         let Retries { pods_max, after_error, after_timeout } = self.upstream.retries;
         let survives_node_loss = self.survives_node_loss();
+        let start_deadline = self.start_deadline(pod, error);
         let history = self.history.get_or_insert_default();
         let pod_count = history.pod_count.unwrap_or(self.upstream.backend.endpoints.len());
         let may_repeat = self.repeat != Repeat::Never;
 
         let (is_allowed, is_excusable) = match error {
+            SendError::NotSent { .. } if start_deadline.is_some() => {
+                history.starting.push(pod.address);
+                history.news_due = history.news_due.max(start_deadline);
+                return after_error && pods_max > 1;
+            }
             SendError::NotSent { .. } => {
                 history.note_unreached(pod);
                 return after_error && pods_max > 1;
@@ -349,7 +369,10 @@ impl<'a> Attempts<'a> {
 impl History<'_> {
     fn note_unreached(&mut self, pod: &PodEndpoint) {
         self.unreached.push(pod.address);
-        self.news_due = self.news_due.max(pod.reachability.news_due());
+        // Without a failure, it has accepted another request's connection since.
+        let due =
+            pod.reachability.news_due().or_else(|| pod.reachability.recovered_at().map(|at| at + EXIT_REPORTED_WITHIN));
+        self.news_due = self.news_due.max(due);
     }
 
     fn set_outcome(&mut self, outcome: HoldOutcome) {

@@ -478,7 +478,10 @@ impl Proxy {
                 attempt.discard();
                 return Err(body_failed(fault, options));
             }
-            attempt.finish(None, uri.path());
+            match attempts.start_deadline(&in_flight.pod, &error) {
+                Some(_) => attempt.discard(),
+                None => attempt.finish(None, uri.path()),
+            }
             attempts.failed(&in_flight.pod, error)?;
         }
     }

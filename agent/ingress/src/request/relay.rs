@@ -170,7 +170,10 @@ impl Exchange<'_> {
                 result => result,
             };
 
-            attempt.finish(result.as_ref().ok().map(|response| response.status), path);
+            match &result {
+                Err(error) if attempts.start_deadline(&in_flight.pod, error).is_some() => attempt.discard(),
+                result => attempt.finish(result.as_ref().ok().map(|response| response.status), path),
+            }
             let error = match result {
                 Ok(response) => return Ok(Ok((response, in_flight))),
                 Err(error) => error,

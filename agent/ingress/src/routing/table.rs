@@ -14,6 +14,7 @@ use skiff_routing::{BackendTls, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 /// The HTTP version used toward pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -95,6 +96,8 @@ pub struct Table {
     /// Without a filter, `auth-url` can name only Services.
     pub auth_filter: Option<Arc<dyn AuthFilter>>,
     backends: OrdMap<Target, Arc<Backend>>,
+    /// Since when each pod of a backend is a healthy endpoint.
+    arrivals: OrdMap<Target, Arc<BTreeMap<SocketAddr, Instant>>>,
     /// Keyed by Secret (`NAMESPACE/NAME`) and by whether it is read as a map.
     passwords: Arc<BTreeMap<(String, bool), Passwords>>,
 }
@@ -141,6 +144,7 @@ impl Table {
         match backend {
             None => {
                 self.backends.remove(target);
+                self.arrivals.remove(target);
             }
             Some(backend) if self.backends.get(target).is_some_and(|current| **current == backend) => {}
             Some(backend) => {
@@ -149,13 +153,26 @@ impl Table {
         }
     }
 
+    /// Notes which endpoints of a backend are new, after [`Self::set_backend`]. Their pods may not listen yet.
+    pub fn note_arrivals(&mut self, target: &Target, now: Instant) {
+        let pods = self.backends.get(target).into_iter().flat_map(|backend| backend.healthy());
+        let arrivals: BTreeMap<_, _> = pods.map(|pod| (pod, self.arrival(target, pod).unwrap_or(now))).collect();
+        if self.arrivals.get(target).is_none_or(|current| **current != arrivals) {
+            self.arrivals.insert(target.clone(), Arc::new(arrivals));
+        }
+    }
+
+    pub(crate) fn arrival(&self, target: &Target, pod: SocketAddr) -> Option<Instant> {
+        self.arrivals.get(target)?.get(&pod).copied()
+    }
+
     /// Drops backends that no route references.
     pub fn prune_backends(&mut self) {
         let referenced = self.routes.targets();
         let unreferenced: Vec<_> =
             self.backends.keys().filter(|target| !referenced.contains(target)).cloned().collect();
         for target in &unreferenced {
-            self.backends.remove(target);
+            self.set_backend(target, None);
         }
     }
 

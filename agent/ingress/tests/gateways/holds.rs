@@ -30,10 +30,19 @@ struct Pod {
     queued: Vec<TcpStream>,
 }
 
+/// It refuses connections until it listens.
+fn bound_socket(number: u8) -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::new(127, 0, 62, number), 0).into()).unwrap();
+    socket
+}
+
 impl Pod {
     fn start(number: u8, protocol: BackendProtocol) -> Pod {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind((Ipv4Addr::new(127, 0, 62, number), 0).into()).unwrap();
+        Pod::listen(bound_socket(number), number, protocol)
+    }
+
+    fn listen(socket: TcpSocket, number: u8, protocol: BackendProtocol) -> Pod {
         let listener = Arc::new(socket.listen(8).unwrap());
         let seen = watch::Sender::new(Vec::new());
         let responds = watch::Sender::new(true);
@@ -130,6 +139,16 @@ impl Site {
         self.table.send_modify(|table| {
             let target = table.routes.targets().into_iter().next().unwrap().clone();
             Arc::make_mut(table).set_backend(&target, Some(backend));
+        });
+    }
+
+    /// Sets endpoints whose pods have just started.
+    fn set_new(&self, endpoints: Vec<SocketAddr>) {
+        self.table.send_modify(|table| {
+            let target = table.routes.targets().into_iter().next().unwrap().clone();
+            let table = Arc::make_mut(table);
+            table.set_backend(&target, Some(Backend { endpoints, protocol: self.protocol, outage: None }));
+            table.note_arrivals(&target, tokio::time::Instant::now());
         });
     }
 
@@ -407,4 +426,53 @@ async fn a_last_pod_that_is_wrongly_suspected_keeps_serving() {
         assert_eq!(pod.seen(), ["POST earlier", "POST later"]);
     })
     .await;
+}
+
+#[tokio::test]
+async fn any_request_waits_until_a_new_pod_listens() {
+    on_each_path(async |site| {
+        let socket = bound_socket(1);
+        site.set_new(vec![socket.local_addr().unwrap()]);
+        let held = [site.send("GET", ""), site.send("POST", "once")];
+        site.wait_for_waiting(2).await;
+
+        // Any refusal is excused for a second.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        let pod = Pod::listen(socket, 1, site.protocol);
+        for response in held {
+            expect(response, "pod 1").await;
+        }
+        assert_eq!(pod.seen(), ["GET ", "POST once"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn new_pods_that_do_not_listen_use_up_no_attempts() {
+    on_each_path(async |site| {
+        let pod = Pod::start(1, site.protocol);
+        let starting = [2, 3, 4, 5, 6, 7].map(bound_socket);
+        site.set_new(starting.iter().map(|socket| socket.local_addr().unwrap()).chain([pod.address]).collect());
+
+        for _ in 0..20 {
+            expect(site.send("POST", ""), "pod 1").await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_pod_that_never_listens_or_has_stopped_listening_gets_502() {
+    let site = Site::start(PATHS[0], "1").await;
+    let socket = bound_socket(1);
+    site.set_new(vec![socket.local_addr().unwrap()]);
+    expect(site.send("POST", ""), "HTTP/1.1 502").await;
+
+    let site = Site::start(PATHS[0], "120").await;
+    site.set_new(vec![socket.local_addr().unwrap()]);
+    let listener = socket.listen(8).unwrap();
+    let first = site.send("POST", "");
+    drop((soon(listener.accept()).await.unwrap(), listener));
+    expect(first, "HTTP/1.1 502").await;
+    expect(site.send("POST", ""), "HTTP/1.1 502").await;
 }

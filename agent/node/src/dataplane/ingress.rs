@@ -61,7 +61,13 @@ pub fn update_table(table: &mut Table, previous: &Tables, current: &Tables, serv
             {
                 tracing::warn!(service = %target, %endpoint, "the proxy sends no requests to this endpoint: {reason}");
             }
+
+            let spec = current.desired.services.get(&service).and_then(|service| service.spec.as_ref());
+            let has_pods = backend.is_some() && spec.is_some_and(|spec| spec.selector.is_some());
             table.set_backend(target, backend);
+            if has_pods {
+                table.note_arrivals(target, tokio::time::Instant::now());
+            }
         }
     }
 }
