@@ -16,6 +16,7 @@ use skiff_compose::{Condition, Service};
 use skiff_json::{Value, json};
 use skiff_operations::deploy::{DeployError, Journal, SETTLE_TIME};
 use skiff_types::compose::IMAGE_IDS;
+use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 use std::time::Duration;
 
@@ -202,7 +203,12 @@ impl Deployment<'_> {
                 }
             }
         }
-        Ok(self.objects.apply(object, false).await?)
+
+        let mut object = object.clone();
+        if update::withdraws_all_ports(&object, &self.survey.live, self.conversion.objects()) {
+            meta::set_annotation(&mut object, AWAIT_PORTS, "false");
+        }
+        Ok(self.objects.apply(&object, false).await?)
     }
 }
 

@@ -5,6 +5,7 @@ mod interference;
 mod options;
 mod prepare;
 mod quota;
+mod rehearsal;
 
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
@@ -98,6 +99,8 @@ impl Deployment<'_> {
                 service.name
             );
         }
+
+        self.rehearse(rollout).await.context("no service was changed")?;
 
         let begun = self.releases.begin(self.objects, content, self.cause.clone()).await;
         let attempt = begun.context("no service was changed")?;

@@ -1,5 +1,6 @@
 //! Works out what `up` would change, and rejects a state that cannot run before anything stops.
 
+mod obstacles;
 mod scheduling;
 pub mod stale;
 pub mod update;
@@ -15,12 +16,13 @@ use crate::volumes::writers::{Conflict, Rival, Writer};
 use anyhow::ensure;
 use futures_util::{StreamExt as _, stream};
 use skiff_base::escape::Escape as _;
-use skiff_client::kinds::{PersistentVolumeClaim, ResourceExt as _, StorageClass};
+use skiff_client::kinds::{PersistentVolumeClaim, Pod, PodExt as _, ResourceExt as _, StorageClass};
 use skiff_compose::{Conversion, PROJECT_LABEL, copies};
 use skiff_json::Value;
 use skiff_operations::failure::if_permitted;
 use skiff_types::meta;
 use stale::{Fate, LiveObject, Scope};
+use std::collections::{BTreeMap, BTreeSet};
 use update::Comparison;
 
 #[derive(Default)]
@@ -33,6 +35,10 @@ pub struct Plan {
     pub old_copies: Vec<Value>,
     /// The live workloads to stop first, because another service takes over their data.
     pub yielding: Vec<Workload>,
+    /// The pods of the workloads that change or are deleted.
+    pub replaced_pods: Vec<Pod>,
+    /// The nodes that the scheduler would choose for each changed service, if the user may see them.
+    pub nodes: BTreeMap<String, BTreeSet<String>>,
     problems: Vec<String>,
 }
 
@@ -76,11 +82,30 @@ impl Plan {
         plan.check_writers(objects, survey, &workloads, &orphans).await?;
         plan.check_claims(objects, survey, conversion).await?;
         if plan.problems.is_empty() && !workloads.is_empty() {
-            plan.problems = scheduling::problems(objects, survey, &workloads, &plan.stale).await?;
+            plan.check_new_pods(objects, survey, conversion, &workloads).await?;
         }
 
         ensure!(plan.problems.is_empty(), "{}\nno service was changed", lines(&plan.problems));
         Ok(plan)
+    }
+
+    async fn check_new_pods(
+        &mut self,
+        objects: &Objects,
+        survey: &Survey,
+        conversion: &Conversion,
+        workloads: &[&Workload],
+    ) -> anyhow::Result<()> {
+        let removed = self.stale.iter().filter(|object| object.is_workload()).map(|object| object.service());
+        let replaced: Vec<_> = workloads.iter().map(|workload| workload.service()).chain(removed).collect();
+        let (forecast, pods) =
+            tokio::join!(scheduling::forecast(objects, survey, workloads, &replaced), objects.pods());
+        scheduling::Forecast { problems: self.problems, nodes: self.nodes } = forecast?;
+
+        self.replaced_pods = pods?;
+        self.replaced_pods.retain(|pod| replaced.contains(&pod.service()) && !pod.phase().is_terminal());
+        self.problems.extend(obstacles::problems(objects, conversion, workloads, &self.replaced_pods).await?);
+        Ok(())
     }
 
     /// Finds what the converted services no longer have, such as a published port. Returns the workloads that stay

@@ -14,17 +14,25 @@ use skiff_operations::whatif::WhatIf;
 use skiff_scheduler::{NodeEvaluation, Obstacle};
 use skiff_types::meta;
 use skiff_view::Key;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of nodes that a scheduling problem lists.
 const NODES_MAX: usize = 5;
 
-/// Passes the new pods through admission, and through the scheduler with the old ones removed.
-pub async fn problems(
+pub struct Forecast {
+    pub problems: Vec<String>,
+    /// By service.
+    pub nodes: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Passes the new pods through admission, and through the scheduler without the pods of the `replaced` services.
+pub async fn forecast(
     objects: &Objects,
     survey: &Survey,
     workloads: &[&Workload],
-    stale: &[Value],
-) -> anyhow::Result<Vec<String>> {
+    replaced: &[&str],
+) -> anyhow::Result<Forecast> {
+    let mut chosen = BTreeMap::<String, BTreeSet<String>>::new();
     let mut problems = Vec::new();
     let admissions = stream::iter(workloads).map(|workload| admit(objects, workload)).buffered(REQUESTS_MAX);
     let (pods, cluster) = tokio::join!(admissions.collect::<Vec<_>>(), WhatIf::load(&objects.api));
@@ -37,9 +45,7 @@ pub async fn problems(
     }
 
     // A tenant cannot see the nodes.
-    let Some(mut cluster) = if_permitted(cluster)? else { return Ok(problems) };
-    let removed = stale.iter().filter(|object| object.is_workload()).map(|object| object.service());
-    let replaced: Vec<_> = workloads.iter().map(|workload| workload.service()).chain(removed).collect();
+    let Some(mut cluster) = if_permitted(cluster)? else { return Ok(Forecast { problems, nodes: chosen }) };
     cluster.remove_pods(|pod| objects.owns(pod) && replaced.contains(&pod.service()))?;
 
     // Pods with the fewest choices go first.
@@ -61,6 +67,7 @@ pub async fn problems(
             let Some(nodes) = cluster.outlooks(&key) else { break };
             if let Some(best) = nodes.iter().find(|node| node.score.is_some()) {
                 cluster.place(&key, &best.node)?;
+                chosen.entry(workload.service().into()).or_default().insert(best.node.clone());
                 continue;
             }
 
@@ -72,7 +79,7 @@ pub async fn problems(
             break;
         }
     }
-    Ok(problems)
+    Ok(Forecast { problems, nodes: chosen })
 }
 
 /// The command that gives an unschedulable pod a node.

@@ -1,12 +1,13 @@
 //! Decides whether `up` changes a live object, and how the new one takes its place.
 
-use crate::cluster::object::CLAIM;
+use crate::cluster::object::{CLAIM, Object as _};
 use crate::cluster::workload::Workload;
 use skiff_client::Error;
 use skiff_compose::{HASH_ANNOTATION, STOPPED};
 use skiff_json::Value;
 use skiff_operations::failure::Failure;
-use skiff_types::compose::KEEP_FILES;
+use skiff_types::compose::{ALL_PORTS, KEEP_FILES};
+use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The parts of an object that `up` writes.
@@ -59,6 +60,10 @@ pub fn trial(wanted: &Value, live: &Value) -> Value {
     if strategy(wanted) != strategy(live) {
         trial["spec"]["strategy"] = live["spec"]["strategy"].clone();
     }
+    // It belongs to the latest change, and its removal would be no new one.
+    if let Some(value) = meta::annotation(live, AWAIT_PORTS) {
+        meta::set_annotation(&mut trial, AWAIT_PORTS, value);
+    }
     trial
 }
 
@@ -102,6 +107,16 @@ pub fn inherits_files(wanted: &Workload, live: &Workload, avoids_downtime: bool)
     let has_new_copy = !is_same(HASH_ANNOTATION) && wanted.replicas == Some(1) && live.replicas == Some(1);
 
     is_same(KEEP_FILES) && (wanted.is_job() || (has_new_copy && may_stop))
+}
+
+/// Whether the object is a Deployment that loses its last published port or site, and so may have become a worker.
+pub fn withdraws_all_ports<'v>(object: &Value, live: &[Value], mut wanted: impl Iterator<Item = &'v Value>) -> bool {
+    let names_port = |other: &Value| {
+        other.service() == object.service()
+            && !meta::list_at(other, &["spec", "ports"]).is_empty()
+            && meta::annotation(other, ALL_PORTS).is_none()
+    };
+    meta::kind(object) == "Deployment" && live.iter().any(names_port) && !wanted.any(names_port)
 }
 
 #[cfg(test)]

@@ -11,11 +11,17 @@ use skiff_compose::{PARTS, STOPPED, api_version, copies};
 use skiff_json::{Value, json};
 use skiff_types::compose::IMAGE_IDS;
 use skiff_types::compose::PREVIOUS_NODES;
+use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The annotations that the cluster or a later command adds.
-const STATE_ANNOTATIONS: [&str; 4] =
-    [STOPPED, PREVIOUS_NODES, "deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation"];
+const STATE_ANNOTATIONS: [&str; 5] = [
+    STOPPED,
+    AWAIT_PORTS,
+    PREVIOUS_NODES,
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+];
 /// The fields of an object, besides its metadata.
 const CONTENT: [&str; 3] = ["spec", "data", "binaryData"];
 

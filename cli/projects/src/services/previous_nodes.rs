@@ -1,4 +1,4 @@
-//! Sends a service's next pods to the nodes that have the files of its previous ones.
+//! Sends a service's next pods to the nodes that have the files of its previous ones, or its new images.
 
 use crate::cluster::object::{Identity, Object as _};
 use crate::cluster::objects::Objects;
@@ -21,7 +21,11 @@ pub async fn record(objects: &Objects, workload: &Workload, pods: &[Pod]) -> any
     let service_pods = pods.iter().filter(|pod| pod.service() == workload.service() && !pod.is_being_deleted());
     // A node shutdown leaves failed pods behind, whose successors may run elsewhere.
     let current = service_pods.filter(|pod| pod.status.as_ref().is_none_or(|status| status.reason.is_none()));
-    let nodes: BTreeSet<_> = current.filter_map(|pod| pod.node_name()).collect();
+    prefer(objects, workload, current.filter_map(|pod| pod.node_name()).collect()).await
+}
+
+/// Makes the scheduler prefer these nodes for the workload's next pods.
+pub async fn prefer(objects: &Objects, workload: &Workload, nodes: BTreeSet<&str>) -> anyhow::Result<()> {
     if nodes.is_empty() {
         return Ok(());
     }

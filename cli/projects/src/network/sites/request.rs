@@ -29,7 +29,8 @@ pub enum Reply {
     Unreachable,
 }
 
-pub async fn get(url: &Uri, address: IpAddr) -> Reply {
+/// The proxy holds a request to a new pod that does not listen, so `wait_max` can shorten the wait for a response.
+pub async fn get(url: &Uri, address: IpAddr, wait_max: Duration) -> Reply {
     let is_secure = url.scheme_str() == Some("https");
     let port = url.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
     let Ok(Ok(tcp)) = timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await else {
@@ -47,10 +48,11 @@ pub async fn get(url: &Uri, address: IpAddr) -> Reply {
         send(connector.connect(name, tcp).await.context("the TLS handshake failed")?, url).await
     };
 
-    match timeout(RESPONSE_TIMEOUT, exchange).await {
+    let limit = RESPONSE_TIMEOUT.min(wait_max);
+    match timeout(limit, exchange).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(error)) => Reply::Failed(format!("{error:#}")),
-        Err(_) => Reply::Failed(format!("no response within {RESPONSE_TIMEOUT:?}")),
+        Err(_) => Reply::Failed(format!("no response within {limit:?}")),
     }
 }
 

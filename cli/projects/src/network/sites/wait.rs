@@ -107,7 +107,6 @@ pub async fn until_served(objects: &Objects, conversion: &Conversion, waiting: W
     }
 
     let ports = ingress_ports(objects).await?;
-    let poller = Poller::new(INTERVAL, TIMEOUT.min(waiting.timeout));
     try_join_all(sites.iter().map(async |ingress| {
         let url = url(ingress, ports).with_context(|| {
             format!(
@@ -117,13 +116,14 @@ pub async fn until_served(objects: &Objects, conversion: &Conversion, waiting: W
         })?;
 
         let _step = waiting.progress.step(format!("requesting {url}"));
-        let outcome = wait_for(objects, ingress, &url, poller).await?;
+        let outcome = wait_for(objects, ingress, &url, TIMEOUT.min(waiting.timeout)).await?;
         Ok(format!("{}: {url} ({outcome})", service_of_site(ingress).unwrap_or_default()))
     }))
     .await
 }
 
-async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, poller: Poller) -> anyhow::Result<String> {
+async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, timeout: Duration) -> anyhow::Result<String> {
+    let poller = Poller::new(INTERVAL, timeout);
     let namespace = &objects.api.namespace;
     let subject = Subject::new(SubjectKind::Site, namespace, ingress.host());
     let uri: Uri = url.parse()?;
@@ -134,9 +134,9 @@ async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, poller: Polle
             .await?
             .with_context(|| format!("the Ingress of {url} was deleted"))?;
         let addresses = live.ips().filter_map(|ip| ip.parse::<IpAddr>().ok()).take(ADDRESSES_MAX);
-        let requests = addresses.map(async |address| (address, request::get(&uri, address).await));
-        let (replies, report) =
-            tokio::join!(join_all(requests), health::read(&objects.api, Part::Namespace(namespace)));
+        let requests = addresses.map(async |address| (address, request::get(&uri, address, timeout).await));
+        let replies = join_all(requests).await;
+        let report = health::read(&objects.api, Part::Namespace(namespace)).await;
 
         let (verdict, problems) = match &report {
             Ok(report) => verdict(report, &subject),
