@@ -5,6 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The first version of glibc that loads packed relocations.
+const PACKED_RELOCATIONS: (u32, u32) = (2, 36);
+
 fn main() -> std::io::Result<()> {
     println!("cargo:rerun-if-changed=Cargo.toml");
     let system = std::env::var("CARGO_CFG_TARGET_OS").unwrap_or_default();
@@ -12,6 +15,11 @@ fn main() -> std::io::Result<()> {
         println!("cargo:rustc-cfg=simulation");
         // Relocating the unoptimized binary is most of the cost of starting it, and tests start it thousands of times.
         println!("cargo:rustc-link-arg-bins=-no-pie");
+    }
+    // Relocations are a tenth of the client unless they are packed.
+    let is_client = env!("CARGO_PKG_NAME") == "skiff-workstation";
+    if is_client && std::env::var("HOST") == std::env::var("TARGET") && glibc_version() >= Some(PACKED_RELOCATIONS) {
+        println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
     if system == "macos" && !cfg!(target_os = "macos") {
         provide_empty_framework()?;
@@ -47,7 +55,18 @@ fn commit() -> Option<String> {
     git(&["rev-parse", "--short=8", "HEAD"])
 }
 
+/// `None` on a machine with another C library.
+fn glibc_version() -> Option<(u32, u32)> {
+    let text = output("getconf", &["GNU_LIBC_VERSION"])?;
+    let mut numbers = text.strip_prefix("glibc ")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
 fn git(arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
+    output("git", arguments)
+}
+
+fn output(program: &str, arguments: &[&str]) -> Option<String> {
+    let output = Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
