@@ -2,17 +2,16 @@
 
 use crate::failure::{self, During as _, if_permitted};
 use anyhow::Context as _;
-use skiff_client::{Api, Selector, kinds};
-use skiff_json::{Value, json};
-use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
-use skiff_types::fencing::SPARE_FOR;
+use futures_util::{StreamExt as _, stream};
+use skiff_client::{Api, Error, Selector, kinds};
+use skiff_disruption::{Need, needs_of_pod};
+use skiff_json::Value;
+use skiff_scheduler::{NodeEvaluation, Scheduler};
 use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
 use skiff_types::meta;
-use skiff_types::suspicion::SUSPECTED;
 use skiff_view::{Change, Key, Pod, Resource, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The resources that the scheduler reads, in dependency order.
 const RESOURCES: [(&str, &str); 7] = [
@@ -26,14 +25,47 @@ const RESOURCES: [(&str, &str); 7] = [
 ];
 
 /// The resources that decide how a pod moves.
-const WORKLOADS: [(&str, &str); 4] =
-    [("apps", "deployments"), ("apps", "replicasets"), ("apps", "statefulsets"), ("", "replicationcontrollers")];
+const WORKLOADS: [(&str, &str); 7] = [
+    ("batch", "jobs"),
+    ("apps", "deployments"),
+    ("apps", "replicasets"),
+    ("apps", "statefulsets"),
+    ("", "replicationcontrollers"),
+    ("", "resourcequotas"),
+    ("", "services"),
+];
+const READS_AT_ONCE: usize = 16;
+
+/// Adds these objects to a view, or records that they do not exist. One that the user may not read stays unknown.
+pub async fn load_needs(api: &Api, view: &mut View, needs: BTreeSet<Need>) -> anyhow::Result<()> {
+    let objects = needs.into_iter().filter(|need| need.entry.is_none());
+    let reads = stream::iter(objects).map(|need| async move {
+        let Resource { group, plural, .. } = need.kind.resource();
+        let found = api.dynamic(&api_version(&group), &plural, &need.object.namespace).get(&need.object.name).await;
+        (need, found)
+    });
+
+    for (need, found) in reads.buffer_unordered(READS_AT_ONCE).collect::<Vec<_>>().await {
+        match found {
+            Ok(object) => {
+                view.apply(&need.kind.resource(), &need.object, Some(object.to_string().as_bytes()))?;
+            }
+            Err(Error::NotFound(_)) => view.mark_absent(&need.kind.resource(), &need.object),
+            Err(Error::Forbidden(_)) => {}
+            Err(error) => return Err(error).with_context(|| format!("reading {need}")),
+        }
+    }
+    Ok(())
+}
+
+fn api_version(group: &str) -> String {
+    if group.is_empty() { "v1".into() } else { format!("{group}/v1") }
+}
 
 async fn list_all(api: &Api, resources: &[(&str, &str)]) -> failure::Result<Vec<(Resource, Value)>> {
     let mut requests = Vec::new();
     for (group, plural) in resources {
-        let version = if group.is_empty() { "v1".to_owned() } else { format!("{group}/v1") };
-        let collection = api.dynamic(&version, plural, "");
+        let collection = api.dynamic(&api_version(group), plural, "");
         requests.push(async move { collection.list(&Selector::ALL).await });
     }
     let lists = futures_util::future::join_all(requests).await;
@@ -64,17 +96,28 @@ impl WhatIf {
         WhatIf::read(api, &[], &WORKLOADS).await
     }
 
+    /// Also loads the Secrets and other objects that the replacements of some pods need.
+    pub async fn load_needs(&mut self, api: &Api, is_wanted: impl Fn(&Pod) -> bool) -> anyhow::Result<()> {
+        let pods = self.view.pods.values().filter(|pod| !pod.is_finished() && is_wanted(pod));
+        let needs = pods.flat_map(|pod| needs_of_pod(&self.view, pod)).collect();
+        load_needs(api, &mut self.view, needs).await
+    }
+
     /// Also loads resources that the scheduler does not read, given by group and plural.
     pub async fn load_with(api: &Api, extra_resources: &[(&str, &str)]) -> failure::Result<WhatIf> {
         WhatIf::read(api, extra_resources, &[]).await
     }
 
-    /// The optional resources are left out unless the user may list them all.
+    /// An optional resource is left out if the user may not list it.
     async fn read(api: &Api, extra: &[(&str, &str)], optional: &[(&str, &str)]) -> failure::Result<WhatIf> {
         let required = [&RESOURCES, extra].concat();
-        let (objects, optional) = tokio::join!(list_all(api, &required), list_all(api, optional));
+        let optional = futures_util::future::join_all(optional.chunks(1).map(|resource| list_all(api, resource)));
+        let (objects, optional) = tokio::join!(list_all(api, &required), optional);
+
         let mut objects = objects?;
-        objects.extend(if_permitted(optional)?.unwrap_or_default());
+        for list in optional {
+            objects.extend(if_permitted(list)?.unwrap_or_default());
+        }
 
         // Only a cluster with CSI volumes needs the permission to list these.
         let volumes = objects.iter().filter(|(resource, _)| resource.plural == "persistentvolumes");
@@ -97,13 +140,6 @@ impl WhatIf {
 
         what_if.scheduler.reset(&what_if.view);
         Ok(what_if)
-    }
-
-    /// A copy for another simulation.
-    pub fn fork(&self) -> WhatIf {
-        let mut copy = WhatIf { view: self.view.clone(), pods: self.pods.clone(), ..WhatIf::default() };
-        copy.scheduler.reset(&copy.view);
-        copy
     }
 
     fn modify_pod(&mut self, pod: &Key, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
@@ -160,32 +196,6 @@ impl WhatIf {
         Ok(())
     }
 
-    /// Adds a pending spare for the pod, and returns its key.
-    pub fn add_spare(&mut self, pod: &Key) -> anyhow::Result<Key> {
-        // No real pod has a space in its name.
-        let key = Key::new(&pod.namespace, format!("{} spare", pod.name));
-        let mut spare = self.object(pod)?.clone();
-        spare["metadata"]["annotations"][SPARE_FOR] = spare["metadata"]["uid"].take();
-        spare["metadata"]["uid"] = key.to_string().into();
-        spare["metadata"]["name"] = key.name.as_str().into();
-
-        self.pods.insert(key.clone(), spare);
-        self.unplace(&key)?;
-        Ok(key)
-    }
-
-    /// Marks a node as suspected. It stays a topology domain, and keeps its pods.
-    pub fn suspect(&mut self, node: &str) -> anyhow::Result<()> {
-        let key = Key::new("", node);
-        let stored = self.view.nodes.get(&key).with_context(|| format!("there is no node {node}"))?;
-        let mut object = skiff_json::to_value(&**stored)?;
-        object["status"]["conditions"] = json!([{"type": SUSPECTED, "status": "True"}]);
-
-        let change = self.view.apply(&Resource::new("", "v1", "nodes"), &key, Some(object.to_string().as_bytes()))?;
-        self.notify_scheduler(&change);
-        Ok(())
-    }
-
     /// Makes a `local-path` volume reachable from this node only.
     pub fn move_volume(&mut self, name: &str, node: &str) -> anyhow::Result<()> {
         let key = Key::new("", name);
@@ -206,11 +216,6 @@ impl WhatIf {
     /// Returns each node's evaluation for a pending pod, or `None` if this scheduler does not place it.
     pub fn outlooks(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {
         self.scheduler.evaluate_nodes(pod)
-    }
-
-    /// Schedules the pending pods.
-    pub fn decide(&mut self) -> Vec<Decision> {
-        self.scheduler.place(Duration::ZERO, usize::MAX, &mut rand::random::<u64>)
     }
 
     /// Returns a node's pods that are neither finished nor terminating, in name order.

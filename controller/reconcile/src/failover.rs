@@ -4,7 +4,9 @@
 //! fencing.
 
 use crate::pods;
+use k8s_openapi::api::apps::v1::DeploymentSpec;
 use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_objects::requirement::NodeTerm;
 use skiff_types::fencing::{FAILOVER, Failover, SPARE, UNREACHABLE};
 use skiff_types::taints::tolerates;
@@ -117,7 +119,7 @@ pub(crate) fn namespace_annotation<'a>(view: &'a View, pod: &Pod) -> Option<&'a 
 }
 
 /// Whether the pod may keep data in a `hostPath`, directly or through a PV, and has not opted in to a spare.
-fn needs_host_data(view: &View, pod: &Pod) -> bool {
+pub fn needs_host_data(view: &View, pod: &Pod) -> bool {
     let is_shared_host_path = |claim: &str| {
         let volume = view.volume_of(&Key::new(&pod.identity.key.namespace, claim));
         volume.and_then(|volume| volume.spec.as_ref()).is_some_and(|spec| {
@@ -131,24 +133,35 @@ fn needs_host_data(view: &View, pod: &Pod) -> bool {
 
 /// Whether the pod and its replacement would share a single-writer PVC. Ephemeral PVCs are not shared.
 fn has_exclusive_claim(view: &View, pod: &Pod) -> bool {
-    let mut shared = pod.claims.iter().filter(|name| pod.ephemeral.iter().all(|(ephemeral, _)| ephemeral != *name));
-    shared.any(|name| {
-        let claim = view.persistent_volume_claims.get(&Key::new(&pod.identity.key.namespace, &**name));
+    pod.kept_claims().any(|name| {
+        let claim = view.persistent_volume_claims.get(&Key::new(&pod.identity.key.namespace, name));
         let modes = claim.and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
         !modes.iter().any(|mode| mode == "ReadWriteMany") && modes != ["ReadOnlyMany"]
     })
 }
 
-/// Whether the pod belongs to a Deployment with the strategy `Recreate`.
+/// Whether the pod belongs to a Deployment whose strategy never runs two pods: `Recreate`, or one replica without a
+/// surge. Some set the latter only to save capacity, so the pod can opt in to a spare.
 fn is_recreated(view: &View, pod: &Pod) -> bool {
-    let key = |name: &str| Key::new(&pod.identity.key.namespace, name);
-    let strategy = || {
-        let set = pod.identity.controller().filter(|owner| owner.kind == "ReplicaSet")?;
-        let owner = view.replica_sets.get(&key(&set.name))?.packed.identity.controller()?;
-        let deployment = view.deployments.get(&key(&owner.name)).filter(|_| owner.kind == "Deployment")?;
-        deployment.spec.as_ref()?.strategy.as_ref()?.type_.as_deref()
+    let Some(spec) = deployment_of(view, pod) else { return false };
+    let Some(strategy) = &spec.strategy else { return false };
+
+    let has_no_surge = match strategy.rolling_update.as_ref().and_then(|rolling| rolling.max_surge.as_ref()) {
+        Some(IntOrString::Int(count)) => *count == 0,
+        Some(IntOrString::String(share)) => share.trim_end_matches('%').parse() == Ok(0),
+        None => false,
     };
-    strategy() == Some("Recreate")
+    strategy.type_.as_deref() == Some("Recreate")
+        || has_no_surge && spec.replicas.unwrap_or(1) <= 1 && pod.failover.as_deref() != Some(SPARE)
+}
+
+fn deployment_of<'v>(view: &'v View, pod: &Pod) -> Option<&'v DeploymentSpec> {
+    let namespace = &pod.identity.key.namespace;
+    let set = pod.identity.controller().filter(|owner| owner.kind == "ReplicaSet")?;
+    let set = view.replica_sets.get(&Key::new(namespace, &set.name))?;
+
+    let owner = set.packed.identity.controller().filter(|owner| owner.kind == "Deployment")?;
+    view.deployments.get(&Key::new(namespace, &owner.name))?.spec.as_ref()
 }
 
 /// Whether the pod tolerates the taint of a lost node with this effect, without a time limit.

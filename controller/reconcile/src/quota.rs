@@ -14,7 +14,7 @@ use skiff_json::{Value, json};
 use skiff_objects::quota::{self, Usage};
 use skiff_objects::served::ServedKind;
 use skiff_types::fencing::Failover;
-use skiff_types::pod_moves::Cause;
+use skiff_types::pod_moves::{Cause, Stage};
 use skiff_types::quantity::{Format, Quantity};
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
@@ -177,11 +177,11 @@ fn add(sum: &mut Usage, used: &Usage) {
     }
 }
 
-/// Whether the pod leaves its share to a spare, because its node is drained or shuts down.
+/// Whether the pod leaves its share to a spare or to a pull of its images, because its node is drained or shuts down.
 fn makes_way(view: &View, pod: &Pod) -> bool {
     request::current(view, pod).is_some_and(|request| request.cause != Cause::Rebalance)
         && !pod.is_finished()
-        && may_run_twice(view, pod)
+        && (may_run_twice(view, pod) || pod.moving.as_ref().is_some_and(|request| request.stage == Stage::Pulling))
 }
 
 #[cfg(test)]

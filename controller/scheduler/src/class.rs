@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_objects::requirement::{Labels, NodeTerm, Selector};
 use skiff_types::compose;
+use skiff_types::kept_files::{Ledger, State, key_of};
 use skiff_types::taints::tolerates;
 use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
@@ -251,6 +252,7 @@ impl PodClass {
         let (selection, mut preferred) =
             node_affinity(spec, affinity.and_then(|affinity| affinity.node_affinity.as_ref()));
         preferred.extend(previous_nodes(pod, view).map(|term| (1, term)));
+        preferred.extend(prepared_nodes(pod, view).map(|term| (PREPARED_WEIGHT, term)));
         let tolerations = Tolerations::of(spec);
 
         let spread = |is_hard: bool| {
@@ -300,10 +302,30 @@ fn previous_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
     let name = pod.labels.get(compose::SERVICE_LABEL)?;
     let service = view.services.get(&Key::new(&pod.identity.key.namespace, name))?;
     let nodes = service.metadata.annotations.as_ref()?.get(compose::PREVIOUS_NODES)?;
+    Some(named(nodes.split(',').map(String::from).collect()))
+}
 
-    let values = Some(nodes.split(',').map(String::from).collect());
+/// Above any preference of the pod itself: another node may have no space for its files.
+const PREPARED_WEIGHT: i64 = 10_000;
+
+/// The nodes to which the files of a pending pod's predecessor were copied ahead.
+fn prepared_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
+    let (Some(key), None) = (pod.files_key.as_deref(), &pod.node) else { return None };
+    let mut services = view.services.namespace(&pod.identity.key.namespace).map(|(_, service)| &service.metadata);
+    let ledger = Ledger::of(services.find(|service| key_of(service) == Some(key))?)?;
+
+    let has_left = |uid: &str| view.identity(uid).is_none_or(|predecessor| predecessor.deleting);
+    let nodes = Vec::from_iter(ledger.layers.iter().filter_map(|layer| match &layer.state {
+        State::Prepared(node) if has_left(&layer.pod) && !ledger.is_awaited(&layer.pod) => Some(node.clone()),
+        _ => None,
+    }));
+    (!nodes.is_empty()).then(|| named(nodes))
+}
+
+fn named(nodes: Vec<String>) -> NodeTerm {
+    let values = Some(nodes);
     let requirement = NodeSelectorRequirement { key: "metadata.name".into(), operator: "In".into(), values };
-    Some(NodeTerm::of(&NodeSelectorTerm { match_fields: Some(vec![requirement]), match_expressions: None }))
+    NodeTerm::of(&NodeSelectorTerm { match_fields: Some(vec![requirement]), match_expressions: None })
 }
 
 fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelection, Vec<(i64, NodeTerm)>) {

@@ -89,6 +89,18 @@ impl Obstacle {
 }
 
 impl Scheduler {
+    /// Why a pending pod fits no node, without the remarks on preemption.
+    pub fn why_unschedulable(&self, pod: &Key) -> Option<String> {
+        let state = &self.state;
+        let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
+
+        let message = match &class.facts.storage.unmet {
+            Some(unmet) => unmet_message(state.nodes.present.len(), unmet),
+            None => explain(state, class),
+        };
+        Some(without_preemption(&message).into())
+    }
+
     /// Evaluates every node for a pending pod, fitting nodes first and best first. None if this scheduler does not
     /// handle the pod.
     pub fn evaluate_nodes(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {

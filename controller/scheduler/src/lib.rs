@@ -58,10 +58,8 @@ mod preempt;
 mod queue;
 mod reserve;
 mod score;
-mod spread;
 mod state;
 mod storage;
-mod stranded;
 mod topology;
 mod topology_rules;
 
@@ -70,10 +68,8 @@ pub use devices::ClaimWrite;
 pub use explain::{NodeEvaluation, Obstacle, without_preemption};
 pub use score::Score;
 use skiff_view::{Change, Key, View};
-pub use spread::{SpreadMove, spread};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-pub use stranded::stranded;
 
 /// The scheduling decision for one pod.
 #[derive(Clone, Debug, PartialEq)]

@@ -47,6 +47,10 @@ pub struct PodSpec {
     pub tolerations: Vec<Toleration>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
+    #[serde(skip_serializing)]
+    pub restart_policy: Option<String>,
+    #[serde(skip_serializing)]
+    pub termination_grace_period_seconds: Option<i64>,
     /// Per-pod fields, which are moved out before the rest is interned.
     #[serde(skip_serializing)]
     pub(crate) node_name: Option<String>,
@@ -104,6 +108,7 @@ pub(crate) struct Volume {
     persistent_volume_claim: Option<Claim>,
     ephemeral: Option<Ephemeral>,
     host_path: Option<serde::de::IgnoredAny>,
+    pub empty_dir: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

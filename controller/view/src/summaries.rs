@@ -1,21 +1,24 @@
 //! Summaries of ConfigMaps, Secrets and Events. They can be numerous and large, so only a few fields are cached.
 
+use crate::data_keys::DataKeys;
 use crate::identity::Identity;
 use crate::metadata::{Labels, Metadata, time};
 use crate::row::{Row, RowContext};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
-use serde::Deserialize;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use skiff_types::meta::parse_time;
 use skiff_types::read::Decode;
 use std::sync::Arc;
 
-/// A ConfigMap, reduced to its CA certificate, as in each namespace's `kube-root-ca.crt`.
+/// A ConfigMap, reduced to its keys and its CA certificate, as in each namespace's `kube-root-ca.crt`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigMap {
     pub identity: Arc<Identity>,
     /// The interned value of `ca.crt`.
     pub ca: Option<Arc<str>>,
+    pub keys: DataKeys,
 }
 
 /// A Secret, reduced to what the control plane needs to manage it.
@@ -23,6 +26,7 @@ pub struct ConfigMap {
 pub struct Secret {
     pub identity: Arc<Identity>,
     pub purpose: Purpose,
+    pub keys: DataKeys,
 }
 
 impl Secret {
@@ -68,23 +72,55 @@ pub struct Event {
 pub(crate) struct ConfigMapJson {
     metadata: Metadata,
     data: Data<String>,
+    #[serde(rename = "binaryData")]
+    binary_data: Data<IgnoredAny>,
 }
 
 impl Decode for ConfigMapJson {}
 
-/// The data entries that are decoded.
-#[derive(Default, Deserialize)]
-#[serde(default, bound(deserialize = "T: Default + Deserialize<'de>"))]
+/// The data entries that are decoded, and the hashes of all keys.
+#[derive(Default)]
 struct Data<T> {
-    #[serde(rename = "ca.crt")]
     ca: Option<T>,
     namespace: Option<T>,
     token: Option<T>,
     expiration: Option<T>,
-    #[serde(rename = "tls.crt")]
     certificate: Option<T>,
-    #[serde(rename = "tls.key")]
     key: Option<T>,
+    hashes: Vec<u32>,
+}
+
+impl<'de, T: Default + Deserialize<'de>> Deserialize<'de> for Data<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Data::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Data<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(key) = map.next_key::<String>()? {
+            self.hashes.push(DataKeys::hash(&key));
+
+            match key.as_str() {
+                "ca.crt" => self.ca = map.next_value()?,
+                "namespace" => self.namespace = map.next_value()?,
+                "token" => self.token = map.next_value()?,
+                "expiration" => self.expiration = map.next_value()?,
+                "tls.crt" => self.certificate = map.next_value()?,
+                "tls.key" => self.key = map.next_value()?,
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+        }
+        Ok(self)
+    }
 }
 
 impl Row for ConfigMap {
@@ -95,7 +131,8 @@ impl Row for ConfigMap {
     }
 
     fn new(json: ConfigMapJson, _: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> ConfigMap {
-        ConfigMap { identity, ca: json.data.ca.map(|ca| shared.strings.intern(ca)) }
+        let keys = DataKeys::of([json.data.hashes, json.binary_data.hashes].concat());
+        ConfigMap { identity, keys, ca: json.data.ca.map(|ca| shared.strings.intern(ca)) }
     }
 }
 
@@ -137,7 +174,7 @@ impl Row for Secret {
             _ if is_key_pair => Purpose::Certificate,
             _ => Purpose::Other,
         };
-        Secret { identity, purpose }
+        Secret { identity, purpose, keys: DataKeys::of(json.data.hashes) }
     }
 }
 

@@ -34,6 +34,14 @@ impl<T> Table<T> {
         self.0.get_key_value(key).map(|(key, object)| (&**key, object))
     }
 
+    /// Returns the previous object.
+    pub(crate) fn set(&mut self, key: Arc<Key>, object: Option<Arc<T>>) -> Option<Arc<T>> {
+        match object {
+            Some(object) => self.0.insert(key, object),
+            None => self.0.remove(&key),
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Arc<T>)> {
         self.0.iter().map(|(key, object)| (&**key, object))
     }

@@ -2,6 +2,7 @@
 
 use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
+use skiff_base::quorum::Voter;
 use std::fmt;
 
 const LIST_NODES: Right = Right::Resource { verb: "list", resource: "nodes" };
@@ -76,6 +77,12 @@ pub struct ServerProgress {
     pub lag: Option<u64>,
     /// Empty if it is unknown.
     pub version: String,
+}
+
+/// The members that count for the quorum.
+pub fn voters(members: &[Member]) -> Vec<Voter> {
+    let voters = members.iter().filter(|member| member.role != Role::Learner);
+    voters.map(|member| Voter { name: member.name.clone(), is_up: member.status != Liveness::Down }).collect()
 }
 
 #[cfg(test)]

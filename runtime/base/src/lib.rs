@@ -9,6 +9,7 @@ pub mod escape;
 pub mod mountinfo;
 pub mod path;
 pub mod process;
+pub mod quorum;
 pub mod redact;
 pub mod reports;
 pub mod signal;

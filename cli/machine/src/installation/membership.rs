@@ -3,11 +3,12 @@
 use crate::service::health;
 use crate::service::settings::{Settings, server_options};
 use anyhow::{Context as _, bail};
+use skiff_base::quorum::{self, Absence, Quorum};
 use skiff_client::{Api, grpc};
 use skiff_operations::images;
 use skiff_operations::service::layout::Role;
 use skiff_operations::timeout::in_time;
-use skiff_routes::members::{Liveness, Member, Role as RaftRole};
+use skiff_routes::members::{Liveness, Member, Role as RaftRole, voters};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -107,14 +108,15 @@ fn has_quorum(members: &[Member]) -> bool {
 fn decide(own_member: &Member, members: &[Member]) -> Departure {
     let others = members.iter().filter(|member| member.id != own_member.id && is_voter(member));
     let (down, up): (Vec<_>, Vec<_>) = others.partition(|member| member.status == Liveness::Down);
+    let afterwards = quorum::without(&voters(members), &own_member.name, Absence::Leaves);
 
-    match (has_quorum(members), down.first()) {
-        _ if up.is_empty() && down.is_empty() => Departure::OnlyServer,
-        (true, Some(Member { name, .. })) if is_voter(own_member) && up.len() <= down.len() => {
+    match (has_quorum(members), afterwards) {
+        (_, Quorum::TooFewServers) => Departure::OnlyServer,
+        (true, Quorum::NeedsServer(name)) if is_voter(own_member) => {
             Departure::Needed(format!("{name} is down; start it or, if it is lost, run `skiff member rm {name}`"))
         }
         (true, _) => Departure::Leave,
-        (false, None) if is_voter(own_member) && up.len() == 1 => Departure::Needed(
+        (false, _) if is_voter(own_member) && down.is_empty() && up.len() == 1 => Departure::Needed(
             "it must run to leave; start it (`systemctl start skiff-server`) or, if it cannot start, run \
              `skiff recover` on the other server"
                 .into(),

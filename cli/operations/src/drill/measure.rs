@@ -1,11 +1,14 @@
 //! Disconnects a node, and measures how long its pods take to serve elsewhere.
 
 use super::predict::Row;
-use crate::serving::serving_pods;
+use crate::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
-use skiff_client::kinds::{Node, NodeExt as _, Pod, PodExt as _};
+use skiff_client::kinds::{Node, NodeExt as _, Pod, ResourceExt as _};
 use skiff_client::{Api, Selector};
+use skiff_reconcile::serving::{self, Ports};
 use skiff_routes::node::{DRILL, Drill};
+use skiff_view::{Key, Resource, View};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -21,37 +24,67 @@ pub async fn measure(api: &Api, node: &str, rows: &[Row], seconds: u64) -> anyho
     let nodes = api.all::<Node>();
     ensure!(Node::is_ready(&nodes.get(node).await?), "node {node} is not Ready: cannot run a drill");
 
+    let mut view = WhatIf::load_with_workloads(api).await?.view;
+    let before: Vec<_> = rows.iter().map(|row| Before::of(&view, row)).collect();
     let mut pods = api.all::<Pod>().watch(&Selector::ALL);
-    let initial = pods.changed().await?;
-    let before: Vec<_> = rows.iter().map(|row| serving(initial, row, node)).collect();
+    pods.changed().await?;
+
     let response = api.request_stream(&DRILL.at(node), &Drill { seconds }).await;
     drop(response.context("requesting that the node disconnect")?);
 
     let begun = Instant::now();
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
+    let mut failure = None;
     let record = |pods: &[Pod]| {
+        failure = update(&mut view, pods).err();
+
         for ((row, before), recovery_time) in rows.iter().zip(&before).zip(&mut measured) {
             // Recovered once as many pods serve elsewhere as served in total before.
-            if recovery_time.is_none() && before.here + before.elsewhere <= serving(pods, row, node).elsewhere {
+            let elsewhere = view.pods_of(&row.owner).filter(|(_, pod)| pod.node.as_deref() != Some(node));
+            let serving = elsewhere.filter(|(_, pod)| serving::serves_on(&view, pod, &before.ports)).count();
+            if recovery_time.is_none() && serving >= before.serving {
                 *recovery_time = Some(begun.elapsed());
             }
         }
-        false
+        failure.is_some()
     };
     pods.until(Duration::from_secs(seconds), record).await?;
+    failure.map_or(Ok(()), Err)?;
 
     let has_recovered = nodes.watch_one(node).until(RECOVERY_TIMEOUT, |nodes| nodes.iter().any(Node::is_ready)).await?;
     ensure!(has_recovered, "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill");
     Ok(measured)
 }
 
-/// The numbers of ready pods with one owner.
-struct Serving {
-    here: usize,
-    elsewhere: usize,
+/// The ports of a row's pod, and the number of its owner's pods that serve.
+struct Before {
+    ports: Ports,
+    serving: usize,
 }
 
-fn serving(pods: &[Pod], row: &Row, node: &str) -> Serving {
-    let here = serving_pods(pods, &row.owner).filter(|pod| pod.node_name() == Some(node)).count();
-    Serving { here, elsewhere: serving_pods(pods, &row.owner).count() - here }
+impl Before {
+    fn of(view: &View, row: &Row) -> Before {
+        let ports = view.pods.get(&row.pod).map(|pod| serving::ports(view, pod)).unwrap_or_default();
+        let serving = view.pods_of(&row.owner).filter(|(_, pod)| serving::serves_on(view, pod, &ports)).count();
+        Before { ports, serving }
+    }
+}
+
+/// Makes these the view's pods.
+fn update(view: &mut View, pods: &[Pod]) -> anyhow::Result<()> {
+    let resource = Resource::new("", "v1", "pods");
+    let mut gone: BTreeSet<_> = view.pods.iter().map(|(key, _)| key.clone()).collect();
+
+    for pod in pods {
+        let key = Key::new(pod.namespace(), pod.name());
+        gone.remove(&key);
+        if view.pods.get(&key).map(|known| &known.identity.resource_version) != pod.metadata.resource_version.as_ref() {
+            view.apply(&resource, &key, Some(&skiff_json::to_vec(pod)?))?;
+        }
+    }
+
+    for key in gone {
+        view.apply(&resource, &key, None)?;
+    }
+    Ok(())
 }

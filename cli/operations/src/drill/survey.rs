@@ -1,22 +1,26 @@
 //! `skiff drill` without a node: what would not survive the loss of each machine, and how to fix that.
 
-use super::predict::{DownReason, POLICY_RESOURCES, PodOutcome, plan};
+use super::predict::DownReason;
 use crate::health::{self, Part};
 use crate::relays::{ADD_RELAY, dependent_pair};
 use crate::storage;
 use crate::whatif::WhatIf;
+use skiff_base::quorum::Quorum;
+use skiff_client::kinds::PersistentVolume;
 use skiff_client::{Api, ResultExt as _, Selector};
+use skiff_disruption::{Disruption, Fate, Obstacle, PodCost, Question, cost};
 use skiff_health::{Problem, SubjectKind};
+use skiff_reconcile::failover::Wait;
 use skiff_routes::addresses::VirtualIpStatus;
-use skiff_routes::members::{Liveness, Member, Role};
-use skiff_storage::status::{MachineState, Status};
-use skiff_types::fencing::only_node;
+use skiff_routes::members::Member;
+use skiff_storage::status::Status;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
+use skiff_view::Key;
 use skiff_view::claims::claim_of;
-use skiff_view::{Key, Pod, View};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 const ADD_VIRTUAL_IP: &str = "restart one server with --virtual-ip ADDRESS, an unused address of the servers' subnet";
 const TWO_MACHINES: &str = "\nWith two machines, the loss of a server stops the API. A site stays up if both machines \
@@ -61,7 +65,7 @@ pub async fn report(api: &Api) -> anyhow::Result<String> {
     let mut text = String::new();
     let mut needed = Vec::new();
     for machine in machines {
-        let risks = facts.risks(machine)?;
+        let risks = facts.risks(machine);
         if risks.is_empty() {
             text += &format!("{machine}: can be lost\n");
             continue;
@@ -108,11 +112,14 @@ impl Facts {
             }));
         }
 
+        let mut cluster = WhatIf::load_with_workloads(api).await?;
+        cluster.load_needs(api, |_| true).await?;
+
         // Behind a proxy, the name may not resolve here.
         let resolved = tokio::net::lookup_host(api.host()).await.into_iter().flatten();
         Ok(Facts {
             api_ips: resolved.map(|address| address.ip()).collect(),
-            cluster: WhatIf::load_with(api, &POLICY_RESOURCES).await?,
+            cluster,
             members: api.members().await?,
             virtual_ip: api.addresses().await?.virtual_ip,
             storage: storage::status_if_enabled(api).await?,
@@ -120,31 +127,26 @@ impl Facts {
         })
     }
 
-    fn risks(&self, machine: &str) -> anyhow::Result<Vec<Risk>> {
-        let mut risks = Vec::from_iter(self.quorum_risk(machine));
-        let has_quorum = risks.is_empty();
+    fn risks(&self, machine: &str) -> Vec<Risk> {
+        let voters = skiff_routes::members::voters(&self.members);
+        let question = Question {
+            voters: &voters,
+            storage: self.storage.as_ref(),
+            ..Question::new(Disruption::Loss, machine, jiff::Timestamp::now())
+        };
+        let mut cost = cost(&self.cluster.view, &question);
+        cost.pods.sort_by(|a, b| a.key().cmp(b.key()));
 
+        let mut risks = Vec::from_iter(quorum_risk(&cost.quorum));
         risks.extend(self.address_risks(machine));
         risks.extend(self.relay_risk(machine));
-        risks.extend(self.storage_risk(machine));
-        if let Some(node) = self.cluster.view.nodes.get(&Key::new("", machine)) {
-            let hostname = skiff_types::local_volumes::hostname_of(node).unwrap_or(machine);
-            risks.extend(self.volume_risks([machine, hostname]));
-            risks.extend(self.workload_risks(machine, has_quorum)?);
+        if cost.storage.is_some() {
+            let problem = "replicated volumes stop, because a copy or a monitor is already missing";
+            risks.push(risk(problem, "see `skiff storage status`"));
         }
-        Ok(risks)
-    }
-
-    fn quorum_risk(&self, machine: &str) -> Option<Risk> {
-        let voters: Vec<_> = self.members.iter().filter(|member| member.role != Role::Learner).collect();
-        let remaining =
-            voters.iter().filter(|member| member.status != Liveness::Down && member.name != machine).count();
-
-        let fix = match voters.iter().find(|member| member.status == Liveness::Down) {
-            Some(down) => format!("start or replace the server {}", down.name),
-            None => "run three servers; `skiff token create --server` prints the command to join one".into(),
-        };
-        (remaining * 2 <= voters.len()).then(|| risk("the API loses its quorum, so no pod is replaced", fix))
+        risks.extend(cost.only_copies.iter().filter_map(|volume| self.volume_risk(volume)));
+        risks.extend(cost.pods.iter().filter_map(|pod| self.workload_risk(pod)));
+        risks
     }
 
     fn address_risks(&self, machine: &str) -> Vec<Risk> {
@@ -180,65 +182,38 @@ impl Facts {
         Some(risk(format!("it is the only relay between the pods on {one} and {other}"), ADD_RELAY))
     }
 
-    fn storage_risk(&self, machine: &str) -> Option<Risk> {
-        let status = self.storage.as_ref()?;
-        let machine_status =
-            status.machines.iter().find(|other| other.node == machine && other.state != MachineState::Down)?;
-        let monitors = status.machines.iter().filter(|other| other.monitor == Some(true)).count();
-
-        (status.copies < 3 || machine_status.monitor == Some(true) && monitors < 3).then(|| {
-            risk(
-                "replicated volumes stop, because a copy or a monitor is already missing",
-                "see `skiff storage status`",
-            )
-        })
-    }
-
-    /// `names` are those by which a volume may select the node.
-    fn volume_risks(&self, names: [&str; 2]) -> Vec<Risk> {
-        let view = &self.cluster.view;
+    fn volume_risk(&self, volume: &Arc<PersistentVolume>) -> Option<Risk> {
+        let claim = claim_of(volume).filter(|claim| self.cluster.view.volume_of(claim) == Some(volume))?;
         let enable = if self.storage.is_some() { "" } else { "`skiff storage enable`, then " };
 
-        let local =
-            view.persistent_volumes.values().filter(|volume| only_node(volume).is_some_and(|at| names.contains(&at)));
-        let risks = local.filter_map(|volume| {
-            let claim = claim_of(volume).filter(|claim| view.volume_of(claim) == Some(volume))?;
-            let fix = match LocalVolume::of(volume) {
-                Some(_) => format!("run {enable}`skiff volume move {claim} --class replicated`"),
-                None => format!("{enable}copy its data into a claim of the class replicated"),
-            };
-            Some(risk(format!("volume {claim} has its only copy here"), fix))
-        });
-        risks.collect()
+        let fix = match LocalVolume::of(volume) {
+            Some(_) => format!("run {enable}`skiff volume move {claim} --class replicated`"),
+            None => format!("{enable}copy its data into a claim of the class replicated"),
+        };
+        Some(risk(format!("volume {claim} has its only copy here"), fix))
     }
 
-    fn workload_risks(&self, node: &str, has_quorum: bool) -> anyhow::Result<Vec<Risk>> {
-        let view = &self.cluster.view;
-        let mut risks = Vec::new();
-
-        for row in plan(&mut self.cluster.fork(), node)? {
-            let Some(pod) = view.pods.get(&row.pod).filter(|pod| !is_dispensable(view, pod)) else { continue };
-            let reason = match row.outcome {
-                PodOutcome::Moves(..) if has_quorum => continue,
-                _ if view.pinning_volume(pod).is_some() => DownReason::PinnedByVolume,
-                PodOutcome::Moves(..) => DownReason::NoQuorum,
-                PodOutcome::Down(reason) => reason,
-            };
-
-            let fix = reason.fix().unwrap_or_else(|| FIND_ANOTHER_NODE.into());
-            risks.push(risk(format!("pod {} stays down: {}", row.pod, reason.cause()), fix));
+    fn workload_risk(&self, cost: &PodCost) -> Option<Risk> {
+        let (Fate::Waits(obstacle) | Fate::Down(obstacle)) = &cost.fate else { return None };
+        if cost.has_survivor || *obstacle == Obstacle::Policy(Wait::BelongsToNode) {
+            return None;
         }
-        Ok(risks)
+
+        let (cause, fix) = match self.cluster.view.pinning_volume(&cost.pod) {
+            Some(_) => ("its volume is only here".into(), "move the volume, as above".into()),
+            None => (DownReason(obstacle.clone()).cause(), obstacle.fix().unwrap_or_else(|| FIND_ANOTHER_NODE.into())),
+        };
+        Some(risk(format!("pod {} stays down: {cause}", cost.key()), fix))
     }
 }
 
-/// Whether a pod only serves its node, or has an interchangeable replica elsewhere.
-fn is_dispensable(view: &View, pod: &Pod) -> bool {
-    pod.identity.controller().is_some_and(|owner| match &*owner.kind {
-        "DaemonSet" | "Node" => true,
-        "ReplicaSet" | "ReplicationController" if !pod.writes_host_path => {
-            view.pods_of(&owner.uid).any(|(_, other)| other.node != pod.node && other.is_ready() && !other.is_suspected)
+fn quorum_risk(quorum: &Quorum) -> Option<Risk> {
+    let fix = match quorum {
+        Quorum::Kept => return None,
+        Quorum::NeedsServer(down) => format!("start or replace the server {down}"),
+        Quorum::TooFewServers => {
+            "run three servers; `skiff token create --server` prints the command to join one".into()
         }
-        _ => false,
-    })
+    };
+    Some(risk("the API loses its quorum, so no pod is replaced", fix))
 }

@@ -1,6 +1,6 @@
 //! Plans `skiff volume move --class`.
 
-use super::plan::{Group, Plan, Planner};
+use super::plan::{Group, Plan, Planner, remarks};
 use crate::replicated::{self, Pool};
 use crate::volumes;
 use skiff_client::Api;
@@ -16,7 +16,10 @@ pub async fn to_replicated(api: &Api, view: &View, volume: MovedVolume, from: &s
 
     let size: Amount = volumes::survey(api, from, &[&volume.directory]).await?.used.into_values().sum();
     replicated::check_fits(&volume, size.bytes)?;
-    Ok(Plan { group: Group::alone(view, volume, from)?, to: String::new(), class: Some(Class::Replicated), size })
+
+    let group = Group::alone(view, volume, from)?;
+    let remarks = remarks(view, &group.pods);
+    Ok(Plan { group, to: String::new(), class: Some(Class::Replicated), size, remarks })
 }
 
 /// Without `to`, the volume goes to the node of its pod, or if it has none to the node with the most space.
@@ -35,7 +38,7 @@ pub async fn to_local(
     let size = replicated::call(api, current.as_deref().unwrap_or(machine), &volume, ReplicatedAction::Measure).await?;
     if to.is_some() && to != current {
         for pod in &group.pods {
-            planner.check_unpinned(pod).await?;
+            planner.check_unpinned(pod)?;
         }
     }
 

@@ -1,12 +1,12 @@
 //! Plans moves on a copy of the cluster: which volumes go together, and which node has room for them and their pods.
 
-use crate::connection::encode;
 use crate::whatif::WhatIf;
 use crate::{admin, volumes};
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use skiff_client::Api;
-use skiff_client::kinds::{OwnerReference, ResourceExt as _};
 use skiff_console::units::binary_bytes;
+use skiff_disruption::{Disruption, Fate, Obstacle, PodCost, Question, cost};
+use skiff_procedures::is_transient;
 use skiff_routes::volumes::{MOVE, MoveRequest};
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::volume_classes::Class;
@@ -57,19 +57,6 @@ impl Group {
     }
 }
 
-/// Whether a volume is deleted anyway once its pods are gone: its claim is ephemeral, or has been deleted.
-fn is_transient(view: &View, volume: &MovedVolume) -> bool {
-    let spec = view.persistent_volumes.get(&Key::new("", &volume.name)).and_then(|volume| volume.spec.as_ref());
-    let spec = spec.filter(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"));
-    let Some(claim_uid) = spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref()) else { return false };
-
-    let claim = view.persistent_volume_claims.get(&Key::new(&volume.namespace, &volume.claim));
-    let claim = claim.map(|claim| &claim.metadata).filter(|claim| claim.uid.as_ref() == Some(claim_uid));
-    claim.is_none_or(|claim| {
-        claim.deletion_timestamp.is_some() || claim.owner_references.iter().flatten().any(|owner| owner.kind == "Pod")
-    })
-}
-
 /// The unfinished pods that use a volume, including those that wait to be scheduled.
 pub fn pods_of(view: &View, volume: &MovedVolume) -> BTreeSet<Key> {
     let key = Key::new(&volume.namespace, &volume.claim);
@@ -88,6 +75,7 @@ pub struct Plan {
     pub to: String,
     pub class: Option<Class>,
     pub size: Amount,
+    pub(super) remarks: Vec<String>,
 }
 
 impl Plan {
@@ -99,7 +87,7 @@ impl Plan {
 
 impl std::fmt::Display for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Plan { group, to, class, size } = self;
+        let Plan { group, to, class, size, remarks } = self;
         let to = if *class == Some(Class::Replicated) { "replicated storage" } else { to };
         let bytes = binary_bytes(size.bytes);
         writeln!(
@@ -114,7 +102,7 @@ impl std::fmt::Display for Plan {
         for pod in &group.pods {
             writeln!(f, "  the pod {pod} is down for a restart and about {seconds} s, or longer if it writes much")?;
         }
-        Ok(())
+        remarks.iter().try_for_each(|remark| writeln!(f, "  {remark}"))
     }
 }
 
@@ -128,13 +116,13 @@ pub struct Planner<'a> {
 
 impl Planner<'_> {
     pub async fn load(api: &Api) -> anyhow::Result<Planner<'_>> {
-        Ok(Planner { api, cluster: WhatIf::load(api).await?, spare: BTreeMap::new() })
+        Ok(Planner { api, cluster: WhatIf::load_with_workloads(api).await?, spare: BTreeMap::new() })
     }
 
     /// Chooses, among the candidates where the group fits, the one with the most space.
     pub async fn plan(&mut self, group: Group, candidates: &[String]) -> anyhow::Result<Plan> {
         for pod in &group.pods {
-            self.check_unpinned(pod).await?;
+            self.check_unpinned(pod)?;
         }
         let directories: Vec<_> = group.volumes.iter().map(|volume| volume.directory.as_str()).collect();
         let size = volumes::survey(self.api, &group.from, &directories).await?.used.into_values().sum();
@@ -154,10 +142,11 @@ impl Planner<'_> {
         let mut candidates = candidates.to_vec();
         candidates.sort_by_key(|node| std::cmp::Reverse(self.spare[node].as_ref().map_or(0, |spare| spare.bytes)));
 
+        let remarks = remarks(&self.cluster.view, &group.pods);
         let mut reasons = String::new();
         for to in candidates {
             match self.place(&group, size, &to) {
-                Ok(()) => return Ok(Plan { group, to, class: None, size }),
+                Ok(()) => return Ok(Plan { group, to, class: None, size, remarks }),
                 Err(error) => reasons += &format!("\n  to {to}: {error:#}"),
             }
         }
@@ -194,24 +183,20 @@ impl Planner<'_> {
     }
 
     /// A `nodeName` in the template bypasses the scheduler, so the pod's replacement would not follow its volume.
-    pub async fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
-        let object = self.cluster.pod(pod)?;
-        let Some(OwnerReference { api_version, kind, name, .. }) = object.controller() else { return Ok(()) };
-        if !matches!(
-            (api_version.as_str(), kind.as_str()),
-            ("apps/v1" | "batch/v1", _) | ("v1", "ReplicationController")
-        ) {
-            return Ok(());
-        }
-
-        let plural = encode(&format!("{}s", kind.to_lowercase()));
-        let owners = self.api.dynamic(api_version, &plural, &pod.namespace);
-        let owner = owners.get(name).await.with_context(|| format!("reading the owner of the pod {pod}"))?;
-        let is_pinned = owner["spec"]["template"]["spec"]["nodeName"].as_str().is_some_and(|node| !node.is_empty());
+    pub fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
         ensure!(
-            !is_pinned,
+            cost_of(&self.cluster.view, pod).is_none_or(|cost| cost.fate != Fate::Blocks(Obstacle::NamesNode)),
             "the template of the pod {pod} sets nodeName; remove that, so that it can follow its volume"
         );
         Ok(())
     }
+}
+
+fn cost_of(view: &View, pod: &Key) -> Option<PodCost> {
+    cost(view, &Question::about(Disruption::VolumeMove, view.pods.get(pod)?, jiff::Timestamp::now())).pods.pop()
+}
+
+/// The data that these pods lose when they restart, and what they wait for, as sentences.
+pub(super) fn remarks(view: &View, pods: &BTreeSet<Key>) -> Vec<String> {
+    pods.iter().filter_map(|pod| cost_of(view, pod)).flat_map(|cost| cost.remarks()).collect()
 }

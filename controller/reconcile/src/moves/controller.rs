@@ -1,18 +1,18 @@
 //! The `moves` controller, keyed by node: asks the replicas of a node that shuts down to move, calls off moves whose
 //! cause has ended, and decides when an evicted pod that gets no spare may stop.
 
-use super::departure::{Departure, Workload, departure, may_run_twice, share_a_claim};
-use super::pull;
+use super::departure::{Departure, Workload, departure, may_run_twice, share_a_volume};
 use super::request::{self, POLL};
+use super::{files, pull};
 use crate::action::{Context, Plan};
 use crate::clock::after;
-use crate::{Controller, Reads, parent, pods};
+use crate::{Controller, Reads, parent, pods, serving};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
+use skiff_types::pod_moves::{Cause, Move, Stage, awaits_reboot, is_shutting_down};
 use skiff_view::{Change, Key, Pod, View};
 
-/// How long a pod waits for its images, and again for its turn.
+/// How long a pod waits for its turn.
 const WAIT_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// How long a pod's turn lasts if nobody evicts it.
 const TURN: SignedDuration = SignedDuration::from_secs(30);
@@ -65,10 +65,10 @@ impl Controller for Moves {
     }
 }
 
-/// Until the node has the taint, a spare could be scheduled to it.
+/// Until the node has the taint, a spare could be scheduled to it. In a reboot, the pods that are left stay.
 fn is_closed_for_shutdown(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    is_shutting_down(node) && taints.any(|taint| taint.key == "node.kubernetes.io/not-ready")
+    is_shutting_down(node) && !awaits_reboot(node) && taints.any(|taint| taint.key == "node.kubernetes.io/not-ready")
 }
 
 fn is_ready_replica(pod: &Pod) -> bool {
@@ -93,30 +93,30 @@ fn advance<'a>(context: &Context<'_>, pod: &'a Pod, request: &Move, released: &m
         return;
     }
 
-    let has_time = request.age(context.now) < WAIT_MAX;
-    let is_held = request.cause == Cause::Drain
+    let is_held = request.cause != Cause::Shutdown
         && request.stage != Stage::Released
         && pod.is_ready()
         && departure(view, pod) == Departure::Restart;
-    let is_new = is_held && request.stage == Stage::Requested && pull::pods_for(view, pod).next().is_none();
-    let pulls = if is_new { pull::start(view, pod) } else { Vec::new() };
-    let is_pulling = !pulls.is_empty() || has_time && pull::pods_for(view, pod).any(|pod| !pull::is_done(pod));
-    let may_queue = is_held && (has_time || request.stage != Stage::Queued);
+    let pulls = if is_held { pull::start(view, pod, request, context.now) } else { Vec::new() };
 
-    let (stage, message) = if is_held && is_pulling {
-        (Stage::Pulling, "other nodes are pulling its images".to_owned())
-    } else if let Some(reason) = may_queue.then(|| reason_to_queue(context, pod, request, released)).flatten() {
-        (Stage::Queued, reason)
-    } else {
-        (Stage::Released, "it gets no spare".to_owned())
+    let hold = match request.stage {
+        _ if !is_held => None,
+        // A new request tries again.
+        Stage::Failing => Some((Stage::Failing, request.message.clone())),
+        _ if !pulls.is_empty() => Some((Stage::Pulling, pull::PULLING.into())),
+        Stage::Queued if request.age(context.now) >= WAIT_MAX => None,
+        _ => pull::hold(view, pod, context.now)
+            .or_else(|| files::hold(view, pod))
+            .or_else(|| Some((Stage::Queued, reason_to_queue(context, pod, request, released)?))),
     };
+    let (stage, message) = hold.unwrap_or_else(|| (Stage::Released, "it gets no spare".into()));
 
     if stage != Stage::Pulling {
         plan.actions.extend(pull::pods_for(view, pod).map(|puller| parent::delete(puller)));
     }
     if stage.is_pending() {
         plan.requeue_at(after(context.now, POLL));
-    } else if request.stage != Stage::Released {
+    } else if stage == Stage::Released && request.stage != Stage::Released {
         released.push(pod);
     }
     plan.actions.extend(request::report(pod, stage, &message, context.now));
@@ -132,14 +132,17 @@ fn reason_to_queue(context: &Context<'_>, pod: &Pod, request: &Move, released: &
         released.iter().any(|pod| pod.identity.uid == other.identity.uid)
             || request::current(view, other).is_some_and(|request| other.is_deleting() || is_released(request))
     };
+    let ports = serving::ports(view, pod);
     let is_starting = |other: &Pod| {
         pods::is_active(other)
-            && !other.is_ready()
+            && !other.is_suspected
+            && !serving::serves_on(view, other, &ports)
             && !other.is_unschedulable
             && request::failure(other, context.now, START_MAX).is_none()
     };
 
-    let mut others = siblings().filter(|other| other.identity.uid != pod.identity.uid && !share_a_claim(pod, other));
+    let mut others =
+        siblings().filter(|other| other.identity.uid != pod.identity.uid && !share_a_volume(view, pod, other));
     if let Some(other) = others.find(|other| has_turn(other) || is_starting(other)) {
         return Some(format!("it must not run twice, and waits until {} serves again", other.identity.key.name));
     }

@@ -1,5 +1,6 @@
 //! How a pod leaves a healthy node, and where it could go.
 
+use super::files::{Files, files};
 use crate::failover::{Policy, Wait, could_move_to, policy};
 use crate::{nodes, pods};
 use k8s_openapi::api::core::v1::{Node, PodTemplateSpec, Taint};
@@ -7,6 +8,7 @@ use skiff_types::fencing::{Failover, only_node};
 use skiff_types::pod_moves::is_cordoned;
 use skiff_types::suspicion;
 use skiff_view::{Key, Owner, Pod, View};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Departure {
@@ -25,9 +27,8 @@ pub fn departure(view: &View, pod: &Pod) -> Departure {
     if matches!(&*owner.kind, "DaemonSet" | "Node") {
         return Departure::WithNode;
     }
-    // A replacement gets ephemeral volumes of its own.
-    let kept = pod.claims.iter().filter(|claim| pod.ephemeral.iter().all(|(ephemeral, _)| ephemeral != *claim));
-    let mut volumes = kept.filter_map(|claim| view.volume_of(&Key::new(&pod.identity.key.namespace, &**claim)));
+    let mut volumes =
+        pod.kept_claims().filter_map(|claim| view.volume_of(&Key::new(&pod.identity.key.namespace, claim)));
     if let Some(volume) = volumes.find(|volume| only_node(volume).is_some()) {
         return Departure::Stays(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
     }
@@ -43,15 +44,7 @@ pub fn departure(view: &View, pod: &Pod) -> Departure {
     }
 }
 
-/// The same for a node that will return. A pod that tolerates the cordon stays, since its replacement might come back.
-pub fn departure_for_reboot(view: &View, pod: &Pod) -> Departure {
-    match departure(view, pod) {
-        Departure::Spare | Departure::Restart if tolerates_cordon(pod) => Departure::Stays(Wait::Stays),
-        departure => departure,
-    }
-}
-
-pub(super) fn tolerates_cordon(pod: &Pod) -> bool {
+pub fn tolerates_cordon(pod: &Pod) -> bool {
     let taint =
         Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Taint::default() };
     pods::toleration(pod, &taint).is_some()
@@ -61,17 +54,18 @@ pub(super) fn tolerates_cordon(pod: &Pod) -> bool {
 pub(crate) fn may_run_twice(view: &View, pod: &Pod) -> bool {
     // The cluster's default applies only to pods that get no spare.
     policy(view, Failover::Wait, pod) == Policy::Spare
+        && files(view, pod) != Files::CopiedAfterStop
         && Workload::of(view, pod).is_some_and(|workload| !workload.names_node())
 }
 
 /// The other nodes that accept pods and match this one's selectors and tolerations. Capacity is not checked.
-pub(crate) fn destinations<'a>(view: &'a View, pod: &'a Pod) -> impl Iterator<Item = &'a Node> {
+pub fn destinations<'a>(view: &'a View, pod: &'a Pod) -> impl Iterator<Item = &'a Node> {
     let is_open = |node: &Node| nodes::is_ready(node) && !is_cordoned(node) && !suspicion::is_silent(node);
     view.nodes.values().map(|node| &**node).filter(move |node| is_open(node) && could_move_to(pod, node))
 }
 
 /// A controller that keeps a number of pods running on any nodes.
-pub(super) struct Workload {
+pub struct Workload {
     pub replicas: usize,
     pub template: PodTemplateSpec,
 }
@@ -95,13 +89,22 @@ impl Workload {
         Some(Workload { replicas: replicas.unwrap_or(1).max(0) as usize, template: template? })
     }
 
-    fn names_node(&self) -> bool {
+    pub fn names_node(&self) -> bool {
         self.template.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|name| !name.is_empty())
     }
 }
 
-/// Pods with a common PVC move together, because the volume leaves the node with the last of them.
-pub(super) fn share_a_claim(one: &Pod, other: &Pod) -> bool {
-    one.identity.key.namespace == other.identity.key.namespace
-        && one.claims.iter().any(|claim| other.claims.contains(claim))
+/// Whether two pods use a PVC that only one node can mount. It leaves the node with the last of them.
+pub fn share_a_volume(view: &View, one: &Pod, other: &Pod) -> bool {
+    let namespace = &one.identity.key.namespace;
+    if *namespace != other.identity.key.namespace {
+        return false;
+    }
+
+    let theirs: BTreeSet<_> = other.claims.iter().collect();
+    one.claims.iter().filter(|name| theirs.contains(name)).any(|name| {
+        let claim = view.persistent_volume_claims.get(&Key::new(namespace, &**name));
+        let modes = claim.and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
+        !modes.iter().any(|mode| mode == "ReadWriteMany") && modes != ["ReadOnlyMany"]
+    })
 }

@@ -5,14 +5,13 @@
 
 mod controller;
 mod departure;
-mod drain;
-mod pull;
-pub(crate) mod request;
+pub mod files;
+pub mod ledger;
+pub mod pull;
+pub mod request;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use controller::Moves;
-pub use departure::{Departure, departure, departure_for_reboot};
-pub(crate) use departure::{destinations, may_run_twice};
-pub use drain::{Drain, DrainStep, Immovable, Note};
-pub use request::rebalance_patch;
+pub(crate) use departure::may_run_twice;
+pub use departure::{Departure, Workload, departure, destinations, share_a_volume, tolerates_cordon};

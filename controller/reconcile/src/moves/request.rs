@@ -3,7 +3,7 @@
 use crate::action::Action;
 use crate::pods;
 use jiff::{SignedDuration, Timestamp};
-use skiff_json::{Value, json};
+use skiff_json::json;
 use skiff_types::pod_moves::{Cause, MOVE, Move, Stage, is_cordoned, is_shutting_down};
 use skiff_view::{Key, Pod, Trouble, View};
 
@@ -13,7 +13,7 @@ pub(crate) const POLL: SignedDuration = SignedDuration::from_millis(500);
 const TROUBLE_MAX: SignedDuration = SignedDuration::from_secs(45);
 
 /// The pod's request, while its cause lasts.
-pub(crate) fn current<'a>(view: &View, pod: &'a Pod) -> Option<&'a Move> {
+pub fn current<'a>(view: &View, pod: &'a Pod) -> Option<&'a Move> {
     let request = pod.moving.as_deref()?;
     let node = view.nodes.get(&Key::new("", pod.node.as_deref()?))?;
     let lasts = match request.cause {
@@ -22,12 +22,6 @@ pub(crate) fn current<'a>(view: &View, pod: &'a Pod) -> Option<&'a Move> {
         Cause::Rebalance => true,
     };
     lasts.then_some(request)
-}
-
-/// The merge patch that asks a pod to move to the node that the scheduler now prefers.
-pub fn rebalance_patch(pod: &Pod, now: Timestamp) -> Value {
-    let request = Move::new(Cause::Rebalance, Stage::Requested, now);
-    json!({"metadata": {"uid": pod.identity.uid, "annotations": {MOVE: request.annotation()}}})
 }
 
 /// Stores a request, or removes it. The precondition keeps a move that was called off from returning.
@@ -50,7 +44,7 @@ pub(crate) fn age(pod: &Pod, now: Timestamp) -> SignedDuration {
 }
 
 /// Why a replacement that does not serve is no longer expected to, as the predicate of a sentence.
-pub(crate) fn failure(pod: &Pod, now: Timestamp, start_max: SignedDuration) -> Option<String> {
+pub fn failure(pod: &Pod, now: Timestamp, start_max: SignedDuration) -> Option<String> {
     let age = age(pod, now);
     match pod.trouble.as_deref().filter(|trouble| age >= TROUBLE_MAX && !trouble.is_over(now)) {
         Some(Trouble::Crashing { container, exit_code, .. }) => {
@@ -62,7 +56,7 @@ pub(crate) fn failure(pod: &Pod, now: Timestamp, start_max: SignedDuration) -> O
 }
 
 /// Why the scheduler finds no node for the pod, without its remarks on preemption.
-pub(crate) fn why_unschedulable(pod: &Pod) -> Option<&str> {
+pub fn why_unschedulable(pod: &Pod) -> Option<&str> {
     let Trouble::Unschedulable { message } = pod.trouble.as_deref()? else { return None };
     Some(message.split_once(". ").map_or(message, |(first_sentence, _)| first_sentence))
 }

@@ -1,6 +1,6 @@
-//! Tests of planned moves: the ReplicaSet controller's spares, the `moves` controller, quotas and drains.
+//! Tests of planned moves: the ReplicaSet controller's spares, the `moves` controller, and quotas.
 
-use super::{Drain, Immovable, Moves};
+use super::Moves;
 use crate::Controller;
 use crate::action::Action;
 use crate::quota::Quota;
@@ -134,6 +134,14 @@ fn pods_without_a_spare_pull_their_images_and_take_turns() {
     check("the image is missing", &[db("db-0", Stage::Requested)], "db-0:Pulling +skiff-pull-");
     check("it is pulled", &[db("db-0", Stage::Pulling), puller("Pending")], "db-0:Pulling");
     check("it has arrived", &[db("db-0", Stage::Pulling), puller("Failed")], "-skiff-pull-x db-0:Released");
+    let denied = |age_s| {
+        let statuses = json!([{"name": "c", "state": {"waiting": {"reason": "ErrImagePull", "message": "denied"}}}]);
+        aged(with(puller("Pending"), json!({"status": {"containerStatuses": statuses}})), age_s)
+    };
+    check("the pull has failed once", &[db("db-0", Stage::Pulling), denied(1)], "db-0:Pulling");
+    check("it keeps failing", &[db("db-0", Stage::Pulling), denied(15)], "-skiff-pull-x db-0:Failing");
+    check("it has failed", &[db("db-0", Stage::Failing)], "");
+    check("a rebalance", &[moving("db-0", Cause::Rebalance, Stage::Requested, 0)], "db-0:Pulling +skiff-pull-");
     check("two", &[cached, db("db-0", Stage::Requested), db("db-1", Stage::Requested)], "db-0:Released db-1:Queued");
     check("the first is gone", &[queued()], "");
     check("its replacement starts", &[pod("db-0", "b", false), queued()], "db-1:Queued");
@@ -163,70 +171,4 @@ fn a_drained_replica_leaves_its_quota_to_its_spare_within_limits() {
     assert_eq!(used(&[drained("web-1"), drained("web-2"), drained("web-3")]), "2");
     assert_eq!(used(&[node("a", false), drained("web-1")]), "1");
     assert_eq!(used(&[moving("web-1", Cause::Rebalance, Stage::Requested, 0)]), "1");
-}
-
-/// Each row has the time in seconds, the objects, and the expected step.
-fn check_drain(immovable: Immovable, script: &[(i64, &[Value], &str)]) {
-    let mut drain = Drain::new("a", immovable);
-    for (second, objects, expected) in script {
-        let step = drain.step(&world(objects).view, ago(-second));
-        let lists =
-            [("wait", &step.waiting), ("blocked", &step.blocked), ("stay", &step.staying), ("down", &step.unplaced)];
-        let notes =
-            lists.iter().flat_map(|(kind, notes)| notes.iter().map(move |note| format!("{kind}:{}", note.pod.name)));
-        let words: Vec<_> =
-            step.evict.iter().map(|pod| format!("evict:{}", pod.identity.key.name)).chain(notes).collect();
-
-        assert_eq!(words.join(" "), *expected, "second {second}");
-    }
-}
-
-#[test]
-fn a_drain_ends_when_the_replacements_serve() {
-    let web = |stage| moving("web-1", Cause::Drain, stage, 0);
-    check_drain(
-        Immovable::Evict,
-        &[
-            (0, &[pod("web-1", "a", true)], "evict:web-1"),
-            (1, &[web(Stage::Starting), spare("b", false)], "wait:web-1"),
-            (2, &[web(Stage::Failing), spare("b", false)], "blocked:web-1"),
-            (3, &[web(Stage::Replaced), spare("b", true)], "evict:web-1"),
-            (4, &[spare("b", true)], ""),
-        ],
-    );
-
-    let second = || pod("db-1", "a", true);
-    let first = || pod("db-0", "b", true);
-    check_drain(
-        Immovable::Evict,
-        &[
-            (0, &[pod("db-0", "a", true), second()], "evict:db-0 wait:db-1"),
-            (1, &[second()], "wait:db-0 wait:db-1"),
-            (2, &[pod("db-0", "b", false), second()], "wait:db-0 wait:db-1"),
-            (600, &[pod("db-0", "b", false), second()], "blocked:db-0"),
-            (601, &[first(), second()], "evict:db-1"),
-            (602, &[first(), unschedulable(pod("db-1", "", false))], "wait:db-1"),
-            (610, &[first(), unschedulable(pod("db-1", "", false))], "down:db-1"),
-        ],
-    );
-
-    let alone = [node("b", true), pod("web-1", "a", true)];
-    check_drain(Immovable::Evict, &[(0, &alone, "evict:web-1"), (1, &alone[..1], "down:web-1")]);
-    check_drain(Immovable::Stay, &[(0, &alone, "stay:web-1")]);
-}
-
-#[test]
-fn a_pod_that_tolerates_the_cordon_is_not_evicted_forever() {
-    let tolerant = |name| [with(pod(name, "a", true), json!({"spec": {"tolerations": [{"operator": "Exists"}]}}))];
-
-    check_drain(Immovable::Stay, &[(0, &tolerant("web-1"), "stay:web-1")]);
-    check_drain(
-        Immovable::Evict,
-        &[
-            (0, &tolerant("web-1"), "evict:web-1"),
-            (1, &tolerant("web-2"), "evict:web-2"),
-            (2, &tolerant("web-3"), "evict:web-3"),
-            (3, &tolerant("web-4"), "blocked:web-4"),
-        ],
-    );
 }

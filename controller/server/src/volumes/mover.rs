@@ -1,20 +1,21 @@
 //! Carries out one phase of a move, and stores the next. A phase can be repeated from its start at any time.
 
 use super::node::{self, Side};
-use super::stored;
+use super::{images, stored};
 use crate::state::Leader;
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, UserInfo};
 use skiff_daemon::tasks::TaskResult;
+use skiff_disruption::{Disruption, Fate, Obstacle, Question, cost};
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
 use skiff_types::keys::REPLACEMENT_PENDING;
 use skiff_types::local_volumes::{USED, hostname_of, location_spec};
 use skiff_types::volume_classes::{Class, image_spec};
 use skiff_types::volume_moves::{LAST_MOVE, Move, MovedVolume, Phase, Step, is_restoring};
-use skiff_view::{Key, Resource, View};
+use skiff_view::{Key, Pod, Resource, View};
 use std::time::{Duration, Instant};
 
 const COPY_ATTEMPTS: u32 = 3;
@@ -71,6 +72,8 @@ impl Mover {
         self.record_event(false, "VolumeMoveStarted", format!("Copying the volume to {}", self.moving.destination()))
             .await;
 
+        self.pull_images().await?;
+
         let mut attempt = 1;
         while let Err(error) = self.copy_from_start().await {
             if attempt == COPY_ATTEMPTS {
@@ -81,6 +84,22 @@ impl Mover {
             attempt += 1;
         }
         self.enter(Phase::Stopping).await
+    }
+
+    /// The pods of a replicated volume do not follow it to a particular node.
+    async fn pull_images(&self) -> TaskResult {
+        if Side::Target.is_replicated(&self.moving) {
+            return Ok(());
+        }
+
+        let shared = &self.leader.leading.view;
+        let pods = stored::pods(&shared.read(), &self.moving);
+        for pod in pods.values() {
+            if pod.is_ready() {
+                images::pull_for(&self.client, shared, pod, &self.moving.to).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn copy_from_start(&self) -> TaskResult {
@@ -285,6 +304,15 @@ fn is_postponed(status: &Status) -> bool {
     status.details.iter().flat_map(|details| &details.causes).any(|cause| cause["reason"] == REPLACEMENT_PENDING)
 }
 
+/// Fails if the pod would not start again. A `nodeName` matters only if its node changes, which the client checks.
+fn check_restart(view: &View, pod: &Pod) -> TaskResult {
+    for cost in cost(view, &Question::about(Disruption::VolumeMove, pod, jiff::Timestamp::now())).pods {
+        let is_blocked = matches!(&cost.fate, Fate::Blocks(obstacle) if *obstacle != Obstacle::NamesNode);
+        ensure!(!is_blocked, "{}", cost.summary());
+    }
+    Ok(())
+}
+
 /// Evicts the pods of a move's volumes, within their disruption budgets.
 pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run: bool) -> TaskResult {
     for (key, pod) in stored::pods(view, moving).into_iter().filter(|(_, pod)| !pod.is_deleting()) {
@@ -292,6 +320,10 @@ pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run:
             pod.identity.controller().is_some(),
             "the pod {key} has no controller that would start it again; delete it first, and create it after the move"
         );
+
+        if is_dry_run {
+            check_restart(view, &pod)?;
+        }
 
         let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run: is_dry_run, ..Default::default() };
         let mut result = client.evict(&key.namespace, &key.name, &options).await;

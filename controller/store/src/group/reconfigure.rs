@@ -207,7 +207,7 @@ impl Store {
             let has_acknowledged =
                 |id: &&MemberId| progress.iter().any(|member| member.id == **id && member.matched >= newest);
             let count = voters.iter().filter(has_acknowledged).count();
-            if count > voters.len() / 2 {
+            if count >= skiff_base::quorum::majority(voters.len()) {
                 return Ok(());
             }
             if tokio::time::Instant::now() > deadline {

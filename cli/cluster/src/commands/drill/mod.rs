@@ -121,7 +121,7 @@ mod tests {
             pod("web", Some("ReplicaSet"), "1"),
         ];
         let objects = objects.map(|(plural, object)| (Resource::new("", "v1", plural), object)).into();
-        let rows = plan(&mut WhatIf::of(objects).unwrap(), "a").unwrap();
+        let rows = plan(&WhatIf::of(objects).unwrap().view, "a").unwrap();
         let expected = "\
 POD      SERVES AGAIN  WHERE
 d/alone  with a        it has no controller. To move it in seconds, run it in a StatefulSet with the annotation skiff.dev/failover: fence
