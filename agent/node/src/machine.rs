@@ -59,6 +59,8 @@ pub struct NodeState {
     pub kubelet_port: u16,
     /// The host is shutting down.
     pub is_shutting_down: bool,
+    /// The leader has requested a reboot, so every pod waits for the machine.
+    pub is_reboot_requested: bool,
     /// Resource pressure conditions.
     pub pressure: Pressure,
     /// The Ingress serving condition; `None` while there are no Ingresses.
@@ -93,11 +95,16 @@ impl NodeState {
         let common = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
         let common =
             common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
+        let (reason, message) = if self.is_reboot_requested {
+            (skiff_types::pod_moves::REBOOT, "the node's pods start again after its reboot")
+        } else {
+            ("Shutdown", "the node's replicas run until their spares serve")
+        };
         let shutting_down = self.is_shutting_down.then(|| Condition {
             kind: skiff_types::pod_moves::SHUTTING_DOWN,
             status: true,
-            reason: "Shutdown",
-            message: "the node's replicas run until their spares serve".into(),
+            reason,
+            message: message.into(),
         });
         common.chain(self.ingress.clone()).chain(self.reachability.clone()).chain(shutting_down).collect()
     }

@@ -6,6 +6,7 @@
 use crate::actor::{PodActor, PodInput};
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
+use crate::data::layer_moves::LayerMoves;
 use crate::data::local_volumes::LocalVolumes;
 use crate::data::moves::VolumeMoves;
 use crate::data::reclaim;
@@ -19,7 +20,7 @@ use crate::life::record::PodRecord;
 use crate::logging::name;
 use crate::objects::Key;
 use crate::orphans;
-use crate::pressure::conditions::PressureState;
+use crate::pressure::conditions::{PressureState, Shutdown};
 use crate::report::Report;
 use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::{PodPaths, identity};
@@ -42,6 +43,7 @@ pub struct PodManager {
     ctx: Arc<Context>,
     directory: PodDirectory,
     moves: Arc<VolumeMoves>,
+    layer_moves: Arc<LayerMoves>,
     /// Cancelled on drop.
     _tasks: Tasks<Arc<Context>>,
 }
@@ -110,7 +112,14 @@ impl PodManager {
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
             Ok(tokio::task::spawn_blocking(move || moves.remove_abandoned()).await??)
         });
-        Ok(PodManager { ctx, directory, moves, _tasks: tasks })
+
+        let layer_moves = Arc::new(LayerMoves::new(ctx.clone()));
+        tasks.with(layer_moves.clone()).spawn("abandoned-layers", LayerMoves::expire);
+        Ok(PodManager { ctx, directory, moves, layer_moves, _tasks: tasks })
+    }
+
+    pub fn layer_moves(&self) -> Arc<LayerMoves> {
+        self.layer_moves.clone()
     }
 
     pub fn volume_restores(&self) -> Arc<VolumeRestores> {
@@ -122,8 +131,9 @@ impl PodManager {
     }
 
     /// Terminates the pods up to a tier for node shutdown. Returns how many of them are still running.
-    pub async fn shut_down(&self, tier: Tier, grace_max: Duration) -> usize {
-        shutdown::run(&self.ctx, &self.directory, tier, grace_max).await
+    pub async fn shut_down(&self, tier: Tier, grace_max: Duration, is_reboot: bool) -> usize {
+        shutdown::run(&self.ctx, &self.directory, Shutdown { tier, grace_seconds: grace_max.as_secs(), is_reboot })
+            .await
     }
 
     /// The logs of present and deleted pods, with their earlier runs.

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 pub const MOVE: &str = "skiff.dev/move";
 /// The condition of a Node whose agent waits for spares before it terminates its pods.
 pub const SHUTTING_DOWN: &str = "skiff.dev/ShuttingDown";
+/// The reason of [`SHUTTING_DOWN`] in a reboot that the leader has requested. The agent then waits for no spares.
+pub const REBOOT: &str = "Reboot";
+/// The reason of the `Ready` condition of a pod that has stopped for a shutdown, until it starts there again.
+pub const AWAITS_MACHINE: &str = "AwaitsMachine";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -91,6 +95,14 @@ impl Move {
 pub fn is_shutting_down(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == SHUTTING_DOWN && condition.status == "True")
+}
+
+/// Whether the machine is in a reboot that the leader has requested, for which its pods wait.
+pub fn awaits_reboot(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| {
+        condition.type_ == SHUTTING_DOWN && condition.status == "True" && condition.reason.as_deref() == Some(REBOOT)
+    })
 }
 
 pub fn is_cordoned(node: &Node) -> bool {

@@ -153,7 +153,8 @@ fn if_found(opened: nix::Result<OwnedFd>) -> io::Result<Option<Handle>> {
 }
 
 /// An SELinux label belongs to the machine. The others are one file system's own settings, or its copies of the ACLs.
+/// An overlay's origin is the handle of a lower file, which on another disk leads to an unrelated one.
 fn is_portable(name: &OsString) -> bool {
-    let prefixes = ["security.selinux", "btrfs.", "trusted.SGI_ACL_"];
+    let prefixes = ["security.selinux", "btrfs.", "trusted.SGI_ACL_", "trusted.overlay.origin", "trusted.overlay.uuid"];
     !prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }

@@ -4,7 +4,10 @@ mod backup_file;
 mod backup_hooks;
 mod backup_mounts;
 mod backup_pause;
+mod layer_moves;
 mod reboot;
+mod reboot_busy;
+mod reboot_kernel;
 mod replicated;
 mod replicated_moves;
 mod sole_node;
@@ -37,12 +40,14 @@ pub(crate) fn routes(
 ) -> Router {
     let replicated = replicated::ReplicatedVolumes::new(storage.clone(), pods);
     let backups = volumes::routes(data_dir, pods, replicated.clone(), link.clone());
+    let reboot = reboot::routes(link.clone());
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
 
     upgrade::router(dataplane)
         .merge(backups)
-        .merge(reboot::routes())
+        .merge(reboot)
+        .merge(layer_moves::routes(pods.layer_moves()))
         .merge(replicated::routes(replicated.clone()))
         .merge(replicated_moves::routes(data_dir, replicated, pods.volume_moves()))
         .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))

@@ -56,7 +56,7 @@ async fn send(State(moves): Moves, Path((id, directory, is_last)): Pass) -> Resp
 }
 
 pub(super) fn stream_pass(
-    id: u64,
+    id: impl std::fmt::Display + Send + 'static,
     write_pass: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
 ) -> Body {
     let (reader, writer) = tokio::io::duplex(2 * BUFFER_BYTES);
@@ -64,7 +64,7 @@ pub(super) fn stream_pass(
 
     std::thread::spawn(move || {
         if let Err(error) = write_pass(&mut output) {
-            tracing::info!(id, "stopped sending a volume: {error}");
+            tracing::info!(%id, "stopped sending a volume: {error}");
         }
     });
     Body::from_stream(ReaderStream::with_capacity(reader, BUFFER_BYTES))

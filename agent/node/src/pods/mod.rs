@@ -1,5 +1,6 @@
 //! Connects the pod manager to what pods need from the node: images, volumes, devices, streams and static manifests.
 
+mod departing_files;
 pub(crate) mod devices;
 pub(crate) mod images;
 pub(crate) mod manager;

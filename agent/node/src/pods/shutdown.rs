@@ -124,9 +124,16 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
     let link = &agent.link;
     let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
-    link.change_state(|state| state.is_shutting_down = true);
-    super::spares::wait(link, periods[0]).await;
-    let remaining_pods = terminate_pods(pods, agent, periods).await;
+    let mut is_reboot = false;
+    link.change_state(|state| {
+        state.is_shutting_down = true;
+        is_reboot = state.is_reboot_requested;
+    });
+
+    if !is_reboot {
+        super::spares::wait(link, periods[0]).await;
+    }
+    let remaining_pods = terminate_pods(pods, agent, periods, is_reboot).await;
 
     let mut tables = link.tables();
     let all_terminated = tables.wait_for(|tables| {
@@ -134,23 +141,30 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
             .desired
             .pods
             .values()
+            .filter(|pod| !skiff_pods::awaits_machine(pod))
             .filter_map(|pod| pod.status.as_ref()?.phase.as_deref())
             .all(|phase| phase != "Running")
     });
     let _ = tokio::time::timeout(STATUS_SYNC_TIMEOUT, all_terminated).await;
+    super::departing_files::wait(link, &agent.options.node, periods[0]).await;
     Ok(client.write_all(remaining_pods.to_string().as_bytes()).await?)
 }
 
 /// Returns how many pods are still running. Ceph's pods are static, and other machines may need them too.
-async fn terminate_pods(pods: &PodManager, agent: &Agent, [ordinary, critical]: [Duration; 2]) -> usize {
+async fn terminate_pods(
+    pods: &PodManager,
+    agent: &Agent,
+    [ordinary, critical]: [Duration; 2],
+    is_reboot: bool,
+) -> usize {
     let stopped = watch::Sender::new(false);
     let users_of_volumes = async {
-        pods.shut_down(Tier::Regular, ordinary).await;
-        pods.shut_down(Tier::Critical, critical).await;
+        pods.shut_down(Tier::Regular, ordinary, is_reboot).await;
+        pods.shut_down(Tier::Critical, critical, is_reboot).await;
         stopped.send_replace(true);
     };
 
     let ceph = agent.storage.outlast_volumes(stopped.subscribe(), ordinary.saturating_add(UNMOUNT_TIME));
     tokio::join!(users_of_volumes, ceph);
-    pods.shut_down(Tier::Static, critical).await
+    pods.shut_down(Tier::Static, critical, is_reboot).await
 }

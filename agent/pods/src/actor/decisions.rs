@@ -108,7 +108,8 @@ impl PodActor {
     }
 
     fn termination_reason(&self) -> Option<String> {
-        self.removal_reason().or_else(|| self.observed.end.as_ref().map(describe))
+        let reason = self.removal_reason().or_else(|| self.observed.end.as_ref().map(describe));
+        reason.or_else(|| self.is_suspended().then(|| "the machine shuts down, and the pod waits for it".into()))
     }
 }
 

@@ -2,12 +2,17 @@
 
 use super::PodActor;
 use crate::context::now_ms;
-use crate::eviction::shutdown::{REJECTED, TERMINATED};
-use crate::life::observed::Sandbox;
+use crate::eviction::shutdown::{self, KILLED, REJECTED, TERMINATED, WITHDRAWAL_MAX};
+use crate::life::observed::{Sandbox, Stage, Suspension};
 use crate::life::plan::{Action, EVICTED};
+use crate::life::restart::restarts;
 use crate::outcome::PodOutcome;
 use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::identity;
+use k8s_openapi::api::core::v1::Container;
+
+/// How long the nodes take to apply a change of endpoints that the servers have stored.
+const PROPAGATION_MS: u64 = 1_000;
 
 impl PodActor {
     /// Terminates the pod as `Failed`. Returns false if it is already terminating.
@@ -26,9 +31,70 @@ impl PodActor {
             self.disrupt(EVICTED, &eviction.message, eviction.grace_seconds).await;
         }
         if let Some(shutdown) = pressure_state.shutdown.filter(|shutdown| Tier::of(self.pod()) <= shutdown.tier) {
-            let message = "Pod was terminated in response to imminent node shutdown.";
-            self.disrupt(TERMINATED, message, shutdown.grace_seconds).await;
+            let grace_seconds = shutdown::grace_limit(self.pod(), shutdown);
+            let is_active = self.observed.end.is_none() && self.removal_reason().is_none();
+            let writes_data = self.observed.writes_data == Some(true);
+
+            if is_active && shutdown::waits_for_machine(self.pod(), &self.ctx.now(), shutdown, writes_data) {
+                self.suspend(grace_seconds);
+            } else {
+                let message = "Pod was terminated in response to imminent node shutdown.";
+                self.disrupt(TERMINATED, message, grace_seconds).await;
+            }
         }
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        matches!(self.observed.suspension, Some(Suspension::Stopping { .. }))
+    }
+
+    /// Takes the pod out of its endpoints, and then stops it until the next agent starts.
+    fn suspend(&mut self, grace_seconds: u64) {
+        if !self.is_suspended() {
+            self.observed.grace_seconds_max = Some(grace_seconds);
+            self.observed.suspension =
+                Some(Suspension::Stopping { at_ms: now_ms() + WITHDRAWAL_MAX.as_millis() as u64 });
+        }
+    }
+
+    /// Shortens the wait once the servers know that the pod stops, and ends the suspension once it runs again.
+    pub(super) fn follow_suspension(&mut self, now: u64) {
+        let Some(spec) = &self.current.pod.spec else { return };
+        let containers = &mut self.observed.containers;
+
+        match &mut self.observed.suspension {
+            Some(Suspension::Stopping { at_ms }) => {
+                if shutdown::awaits_machine(&self.current.pod) {
+                    *at_ms = (now + PROPAGATION_MS).min(*at_ms);
+                }
+                // A container that exits with 0 on the signal has not completed.
+                for (name, container) in containers.iter_mut().filter(|(_, container)| container.active()) {
+                    container.replaced |= *at_ms <= now && restarts(spec, name, KILLED);
+                }
+            }
+            Some(Suspension::Resuming) if matches!(self.observed.sandbox, Sandbox::Ready { .. }) => {
+                let mut stages = spec.containers.iter().map(|container| Some(&containers.get(&container.name)?.stage));
+                if stages.all(|stage| matches!(stage, Some(Stage::Running { .. } | Stage::Exited(_)))) {
+                    self.observed.suspension = None;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Lets a pod that has waited for its machine start again.
+    pub(super) fn resume_after_shutdown(&mut self) {
+        if self.is_suspended() {
+            self.observed.suspension = Some(Suspension::Resuming);
+            self.observed.grace_seconds_max = None;
+        }
+    }
+
+    /// The image that a container ran before the shutdown. It needs no registry, whatever the pull policy.
+    pub(super) fn image_before_shutdown(&self, container: &Container) -> Option<String> {
+        let observed = self.observed.containers.get(&container.name)?;
+        let is_same = self.observed.suspension.is_some() && container.image.as_ref() == Some(&observed.image);
+        is_same.then(|| observed.image_ref.clone())
     }
 
     async fn disrupt(&mut self, reason: &str, message: &str, grace_seconds: u64) {

@@ -1,21 +1,22 @@
 //! Stores the writable layers that outlive their pod, as a Docker container's do after `stop` or a reboot.
 //!
-//! A pod names a key in [`KEEP_FILES`], and its layers are in `NAMESPACE_KEY/POD-UID`. The next pod with that key on
-//! this node takes the directory over by renaming it, so no two pods ever share one. It is deleted once its pod is gone
-//! and no Service of the namespace has the key. Without a sandbox, it is also [evicted](crate::eviction::unowned) like
-//! a pod's files.
+//! A pod names a key in `skiff.dev/keep-files`, and its layers are in `NAMESPACE_KEY/POD-UID`. The leader's [`Ledger`]
+//! names the pod whose layers it continues with. On the same node it takes the directory over by renaming it, so no two
+//! pods ever share one. A directory is deleted once its pod is gone and no Service of the namespace has the key.
+//! Without a sandbox, it is also [evicted](crate::eviction::unowned) like a pod's files.
 
 use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::plan::grace_seconds;
 use crate::spec::admit::has_user_namespace;
+use crate::spec::critical::is_static;
 use crate::storage::kept_files;
 use crate::storage::local_storage::StorageLimits;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_daemon::tasks::TaskResult;
-use skiff_types::compose::KEEP_FILES;
+use skiff_types::kept_files::{Ledger, State, key_of};
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -28,12 +29,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a terminating pod may take beyond its grace period before its successor starts without its files.
 const TEARDOWN_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A leader of an older release never lists a pod.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
+/// In a pod's directory: the UID under which the ledger knew it before.
+const PREDECESSOR_FILE: &str = ".predecessor";
 
 /// `NAMESPACE_KEY` of a pod or Service.
 fn group_name(metadata: &ObjectMeta) -> Option<String> {
-    let key = metadata.annotations.as_ref()?.get(KEEP_FILES)?;
-    let is_valid = (1..=64).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    is_valid.then(|| format!("{}_{key}", metadata.namespace.as_deref().unwrap_or_default()))
+    Some(format!("{}_{}", metadata.namespace.as_deref().unwrap_or_default(), key_of(metadata)?))
 }
 
 /// A pod with a storage limit must leave nothing behind, and the next user namespace has other IDs.
@@ -42,11 +45,16 @@ fn dir_of(ctx: &Context, pod: &Pod) -> Option<PathBuf> {
     Some(ctx.deps.runtime.kept_layers_dir().join(group).join(pod.metadata.uid.as_ref()?))
 }
 
-fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
     }
+}
+
+/// The directories of the containers in a pod's directory.
+pub fn containers(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    Ok(children(dir)?.into_iter().filter(|path| path.is_dir()).collect())
 }
 
 fn name(path: &Path) -> &str {
@@ -72,32 +80,120 @@ fn has_sandbox(ctx: &Context, dir: &Path) -> bool {
     ctx.deps.runtime.pod_dir(name(dir)).exists()
 }
 
+/// Whether a pod may still write to the directory.
+pub(super) fn is_in_use(ctx: &Context, dir: &Path) -> bool {
+    let state = ctx.now();
+    !state.synced || has_active_pod(&state, dir) || has_sandbox(ctx, dir)
+}
+
+/// The directory with a pod's layers. A successor may have renamed it, and ended before the leader knew.
+pub(super) fn find(group: &Path, pod: &str) -> io::Result<Option<PathBuf>> {
+    let was_taken_over = |dir: &Path| fs::read_to_string(dir.join(PREDECESSOR_FILE)).is_ok_and(|uid| uid == pod);
+    Ok(children(group)?.into_iter().find(|dir| name(dir) == pod || was_taken_over(dir)))
+}
+
+pub(super) fn ledger(state: &DesiredState, namespace: &str, key: &str) -> Option<Ledger> {
+    let service = state.services.namespace(namespace).find(|service| key_of(&service.metadata) == Some(key))?;
+    Ledger::of(&service.metadata)
+}
+
+/// Where the layers of a pod that has none come from.
+#[derive(Debug, PartialEq)]
+enum Source {
+    /// The leader has not listed the pod yet.
+    Undecided,
+    Nowhere,
+    /// The leader delivers them. With the last error.
+    OtherNode(Option<String>),
+    /// The pod of this node that has this UID.
+    Predecessor(String),
+    /// The newest on this node that neither a pod nor the ledger has.
+    Unlisted,
+}
+
+fn source(ledger: Option<&Ledger>, pod: &str) -> Source {
+    let Some(ledger) = ledger else { return Source::Unlisted };
+    let Some(own) = ledger.layer(pod) else { return Source::Undecided };
+
+    match &own.state {
+        State::Empty => Source::Nowhere,
+        State::Awaits(uid) if ledger.layer(uid).is_some_and(|layer| layer.node == own.node) => {
+            Source::Predecessor(uid.clone())
+        }
+        State::Awaits(_) => Source::OtherNode(own.error.clone()),
+        _ => Source::Unlisted,
+    }
+}
+
 /// Returns the directory for a pod's layers, with those of its predecessor, or `None` if they end with its sandbox.
 pub async fn claim(ctx: &Context, pod: &Pod) -> io::Result<Option<PathBuf>> {
-    let Some(pod_dir) = dir_of(ctx, pod) else { return Ok(None) };
+    let (Some(pod_dir), Some(key)) = (dir_of(ctx, pod), key_of(&pod.metadata)) else { return Ok(None) };
     let group = pod_dir.with_file_name("");
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    let belongs_to_node = is_static(pod) || owners.any(|owner| owner.kind == "DaemonSet");
+
     let patience = TEARDOWN_TIME.saturating_add(Duration::from_secs(grace_seconds(pod)));
     let begun = Instant::now();
+    let mut reported = None;
     skiff_runtime::private::dir(&ctx.deps.runtime.kept_layers_dir())?;
 
     while !pod_dir.try_exists()? {
-        let others = children(&group)?;
         let state = ctx.now();
-        let released = others.into_iter().filter(|dir| state.synced && !has_active_pod(&state, dir));
-        // The rename of a takeover updates the change time.
-        let newest = released.max_by_key(|dir| dir.metadata().map(|found| (found.ctime(), found.ctime_nsec())).ok());
+        let ledger = if belongs_to_node { None } else { ledger(&state, namespace, key) };
 
-        match newest {
-            Some(dir) if !has_sandbox(ctx, &dir) => match fs::rename(&dir, &pod_dir) {
-                // Another replica was faster.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                result => result?,
+        match source(ledger.as_ref(), name(&pod_dir)) {
+            _ if !state.synced && !belongs_to_node => {}
+            Source::Undecided if begun.elapsed() < LEADER_WAIT_MAX => {}
+            Source::Nowhere => fs::create_dir_all(&pod_dir)?,
+            Source::OtherNode(Some(error)) if reported.as_ref() != Some(&error) => {
+                let message = format!(
+                    "The pod waits for its files outside volumes: {error}. To start without them, run `skiff compose \
+                     up --force-recreate`"
+                );
+                ctx.event(pod, None, true, "FilesAwaited", message).await;
+                reported = Some(error);
+            }
+            Source::OtherNode(_) => {}
+            Source::Predecessor(uid) => match find(&group, &uid)? {
+                Some(dir) if is_in_use(ctx, &dir) => {}
+                Some(dir) => take_over(&dir, &uid, &pod_dir)?,
+                None => fs::create_dir_all(&pod_dir)?,
             },
-            Some(_) if begun.elapsed() < patience => tokio::time::sleep(POLL_INTERVAL).await,
-            _ => fs::create_dir_all(&pod_dir)?,
+            source @ (Source::Unlisted | Source::Undecided) => {
+                let reserved = if source == Source::Unlisted { ledger.unwrap_or_default() } else { Ledger::default() };
+                match newest_released(&group, &state, &reserved)? {
+                    Some(dir) if !has_sandbox(ctx, &dir) => take_over(&dir, name(&dir), &pod_dir)?,
+                    Some(_) if begun.elapsed() < patience => {}
+                    _ => fs::create_dir_all(&pod_dir)?,
+                }
+            }
+        }
+
+        if !pod_dir.try_exists()? {
+            if state.synced && !has_active_pod(&state, &pod_dir) || ctx.strain.borrow().shutdown.is_some() {
+                return Err(io::Error::other("the pod was stopped while it waited for them"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(Some(pod_dir))
+}
+
+fn newest_released(group: &Path, state: &DesiredState, reserved: &Ledger) -> io::Result<Option<PathBuf>> {
+    let mut dirs = children(group)?;
+    dirs.retain(|dir| state.synced && !has_active_pod(state, dir) && reserved.layer(name(dir)).is_none());
+
+    // The rename of a takeover updates the change time.
+    Ok(dirs.into_iter().max_by_key(|dir| dir.metadata().map(|found| (found.ctime(), found.ctime_nsec())).ok()))
+}
+
+fn take_over(dir: &Path, predecessor: &str, pod_dir: &Path) -> io::Result<()> {
+    match fs::write(dir.join(PREDECESSOR_FILE), predecessor).and_then(|()| fs::rename(dir, pod_dir)) {
+        // Another replica was faster.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Deletes the layers of a pod without a sandbox if no later pod should get them: an eviction has to free their space,
@@ -142,7 +238,7 @@ pub fn evict(ctx: &Context, dir: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    children(dir)?.iter().try_for_each(|container| ctx.deps.runtime.trash().discard(container))?;
+    containers(dir)?.iter().try_for_each(|container| ctx.deps.runtime.trash().discard(container))?;
     ctx.kept_layers_evicted.notify_one();
     Ok(())
 }
@@ -202,6 +298,7 @@ pub async fn run(ctx: Arc<Context>) -> TaskResult {
 mod tests {
     use super::*;
     use skiff_json::{from_value, json};
+    use skiff_types::compose::KEEP_FILES;
 
     fn metadata(key: &str) -> skiff_json::Value {
         json!({"namespace": "shop", "annotations": {KEEP_FILES: key}})

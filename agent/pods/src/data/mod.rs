@@ -4,6 +4,7 @@
 pub mod folder_disks;
 pub mod folders;
 pub mod kept_layers;
+pub mod layer_moves;
 pub mod local_volumes;
 pub mod move_record;
 pub mod moves;

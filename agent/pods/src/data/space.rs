@@ -4,6 +4,7 @@ use crate::context::PodsConfig;
 use crate::pressure::signals::Signal;
 use skiff_types::volume_moves::Amount;
 use std::io;
+use std::path::Path;
 
 /// Keeps the margin on a large disk reasonable.
 const MARGIN_BYTES_MAX: u64 = 8 << 30;
@@ -11,6 +12,11 @@ const MARGIN_BYTES_MAX: u64 = 8 << 30;
 /// The free bytes and inodes above the highest threshold and a margin, which is a share of the disk.
 pub fn spare(config: &PodsConfig, margin_percent: u64) -> io::Result<Amount> {
     let dir = if config.volumes_dir.try_exists()? { &config.volumes_dir } else { &config.root_dir };
+    spare_in(dir, config, margin_percent)
+}
+
+/// The same for the disk of another directory.
+pub fn spare_in(dir: &Path, config: &PodsConfig, margin_percent: u64) -> io::Result<Amount> {
     let disk = nix::sys::statvfs::statvfs(dir)?;
 
     let above = |signals: [Signal; 2], available: u64, capacity: u64| {

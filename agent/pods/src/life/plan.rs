@@ -5,7 +5,7 @@
 //! then the main containers. Termination stops the main containers first, then sidecars in reverse order. Actions in
 //! flight appear in the observed state, so replanning at any time is safe.
 
-use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Volumes};
+use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Suspension, Volumes};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
 use crate::outcome::PodOutcome;
 use crate::spec::docker::{requested_restart, stays_exited};
@@ -118,6 +118,13 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
 
     if is_deleted || observed.end.is_some() {
         stop(&mut plan, desired, spec, observed, is_deleted);
+        return plan;
+    }
+
+    if let Some(Suspension::Stopping { at_ms }) = observed.suspension {
+        if plan.is_retry_due(at_ms, now_ms) {
+            stop(&mut plan, desired, spec, observed, false);
+        }
         return plan;
     }
 

@@ -45,7 +45,8 @@ pub fn start_over(spec: &PodSpec, observed: &mut ObservedPod, now_ms: u64) {
         if action == RestartAction::RestartAll {
             state.backoff.attempt(now_ms);
         }
-        state.left_behind = !(is_restarting_all || is_init || action == RestartAction::Restart);
+        let was_replaced = std::mem::take(&mut state.replaced);
+        state.left_behind = !(is_restarting_all || was_replaced || is_init || action == RestartAction::Restart);
         if !state.left_behind {
             state.last = Some(exit);
             state.attempt += 1;

@@ -41,6 +41,8 @@ pub struct PressureState {
 pub struct Shutdown {
     pub tier: Tier,
     pub grace_seconds: u64,
+    /// The leader has requested it, and has moved the pods that should move.
+    pub is_reboot: bool,
 }
 
 /// A request to evict a pod.

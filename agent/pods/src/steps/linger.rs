@@ -21,7 +21,7 @@ pub async fn until_delivered(sandbox: &RuntimePod) {
 }
 
 /// Only `inuse` is per namespace. It counts a closed socket until its FIN is acknowledged.
-fn has_connections(sockstat: &str) -> bool {
+pub(super) fn has_connections(sockstat: &str) -> bool {
     sockstat.lines().any(|line| {
         let mut fields = line.split(' ');
         let first_fields = (fields.next(), fields.next(), fields.next());

@@ -1,6 +1,7 @@
 //! Pod operations, each run in a separate task: sandbox setup, image pulls, and container start and stop.
 
 pub mod copy_up;
+pub mod data_watch;
 pub mod images;
 pub mod kill;
 pub mod linger;

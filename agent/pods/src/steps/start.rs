@@ -49,6 +49,8 @@ pub struct ContainerStarter {
     pub ip: Option<PodIps>,
     /// The instance whose PID namespace to join (empty for none), or an error.
     pub processes_of: Result<String, String>,
+    /// The image that it ran before a shutdown for which its pod has waited.
+    pub resumed_image: Option<String>,
     /// Cancels the wait for an image.
     pub cancel: CancellationToken,
 }
@@ -133,8 +135,17 @@ impl ContainerStarter {
     /// one, the tag is resolved again.
     async fn container_image(&self, container: &Container, name: String) -> Result<EnsuredImage, StartError> {
         let previous = docker::keeps_files(&self.pod).then(|| kept_files::image_id(&self.sandbox, container)).flatten();
-        if let Some(id) = previous.filter(|id| self.ctx.deps.runtime.images().resolve(id).is_some())
-            && let Ok(image) = self.image(container, id, Some("Never")).await
+        let is_present = |image: &String| self.ctx.deps.runtime.images().resolve(image).is_some();
+        if let Some(local) = previous.clone().or(self.resumed_image.clone()).filter(is_present)
+            && let Ok(image) = self.image(container, local, Some("Never")).await
+        {
+            return Ok(image);
+        }
+
+        // The layer is from another node, and the tag may have moved since.
+        if let Some(reference) = previous.and_then(|_| kept_files::image_reference(&self.sandbox, container))
+            && container.image_pull_policy.as_deref() != Some("Never")
+            && let Ok(image) = self.image(container, reference, Some("IfNotPresent")).await
         {
             return Ok(image);
         }
@@ -293,7 +304,7 @@ impl ContainerStarter {
 
         self.wait_for_lease().await?;
         if docker::keeps_files(&self.pod) {
-            let restored = kept_files::attach(&self.sandbox, container, attempt, &image.id).await;
+            let restored = kept_files::attach(&self.sandbox, container, attempt, &image.id, &image.image_ref).await;
             restored.map_err(|error| run_error(format!("restore the container's files: {error}")))?;
         }
 

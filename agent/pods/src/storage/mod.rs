@@ -6,6 +6,7 @@ pub mod etc_files;
 pub mod exposed;
 pub mod fs_group;
 pub mod kept_files;
+pub mod layer_data;
 pub mod local_storage;
 pub mod mount_points;
 pub mod projection;

@@ -155,7 +155,7 @@ impl NamespaceCopy {
         if let Some(project) = &self.restraint.lineage.renamed_project {
             inert::rename_project(object, project, name);
         }
-        for key in [USED_FOLDERS, USED_PATHS] {
+        for key in [USED_FOLDERS, USED_PATHS, skiff_types::kept_files::LEDGER] {
             meta::remove_annotation(object, key);
         }
 

@@ -6,6 +6,7 @@
 //!
 //! Source of the rules: Kubernetes documentation, "Taints and Tolerations", "Taint based Evictions".
 
+use super::awaited::waits_for_boot;
 use super::{NOT_READY, fenced, name};
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
@@ -22,6 +23,8 @@ const DEFAULT_TOLERATION: SignedDuration = SignedDuration::from_secs(300);
 
 /// Requeue interval while a suspected partition suspends evictions.
 const PARTITION_RECHECK: SignedDuration = SignedDuration::from_secs(1);
+/// Requeue interval while pods wait for their machine to boot.
+const BOOT_RECHECK: SignedDuration = SignedDuration::from_secs(30);
 
 pub fn plan(context: &Context<'_>, node: &Node, plan: &mut Plan) {
     let is_silent = context.liveness.stage(name(node)).is_some();
@@ -35,12 +38,20 @@ pub fn plan(context: &Context<'_>, node: &Node, plan: &mut Plan) {
         return;
     }
 
+    let is_from_absence = |taint: &Taint| taint.key == UNREACHABLE || taint.key == NOT_READY;
+    let other_taints: Vec<_> = taints.iter().filter(|taint| !is_from_absence(taint)).cloned().collect();
+
     for (_, pod) in context.view.pods_on(name(node)) {
-        let is_fenced = may_move && fenced::plan(context, node, pod, plan);
+        let waits = pods::is_active(pod) && waits_for_boot(context, pod);
+        if waits {
+            plan.requeue_at(after(context.now, BOOT_RECHECK));
+        }
+
+        let is_fenced = may_move && !waits && fenced::plan(context, node, pod, plan);
         if is_fenced || !pods::is_active(pod) {
             continue;
         }
-        match eviction_deadline(pod, &taints) {
+        match eviction_deadline(pod, if waits { &other_taints } else { &taints }) {
             Some((deadline, taint)) if deadline <= context.now => evict(context, node, pod, taint, plan),
             Some((deadline, _)) => plan.requeue_at(deadline),
             None => {}

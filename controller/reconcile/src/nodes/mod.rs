@@ -2,6 +2,7 @@
 //! for pod eviction, [`suspicion`] for the time before the grace period ends, and [`subnets`]
 //! for pod CIDR allocation.
 
+mod awaited;
 mod eviction;
 mod excluded;
 mod fenced;
@@ -21,6 +22,7 @@ use skiff_types::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, View};
 use std::sync::Arc;
 
+pub(crate) use awaited::{may_return, waits_for_boot};
 pub use excluded::is_being_fenced;
 pub(crate) use leases::Leases;
 pub use object::{NODE_LOST, resource};

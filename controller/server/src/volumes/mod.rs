@@ -6,10 +6,14 @@
 //! ```
 
 mod api;
+mod images;
+mod kept_files;
+mod layer_jobs;
 mod mover;
 pub(crate) mod node;
 mod stored;
 mod task;
 
-pub(crate) use api::{check_servers, routes};
+pub(crate) use api::{check_servers, routes, start_for_drain};
+pub(crate) use kept_files::run as carry_files;
 pub(crate) use task::run;
