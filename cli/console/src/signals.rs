@@ -4,14 +4,31 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Completes on SIGINT or SIGTERM.
 pub fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
+    let interruption = interruption()?;
+    Ok(async move {
+        interruption.await;
+    })
+}
+
+/// Like [`interrupted`], with the signal's number.
+pub fn interruption() -> anyhow::Result<impl Future<Output = i32>> {
     let mut sigint = signal(SignalKind::interrupt())?;
     let mut sigterm = signal(SignalKind::terminate())?;
     Ok(async move {
         tokio::select! {
-            _ = sigint.recv() => {}
-            _ = sigterm.recv() => {}
+            _ = sigint.recv() => libc::SIGINT,
+            _ = sigterm.recv() => libc::SIGTERM,
         }
     })
+}
+
+/// Exits as if the signal had not been handled, so that a calling shell stops its script too.
+pub fn die_of(number: i32) -> ! {
+    // SAFETY: the default action runs no code of this process.
+    unsafe { libc::signal(number, libc::SIG_DFL) };
+    // SAFETY: the call has no preconditions.
+    unsafe { libc::raise(number) };
+    std::process::exit(128 + number)
 }
 
 /// Completes on SIGHUP, as when an SSH session drops. Under `nohup`, it never does.

@@ -5,6 +5,7 @@ use anyhow::anyhow;
 use skiff_base::escape::Escape as _;
 use skiff_client::{Api, Error};
 use skiff_console::table::{Column, Table};
+use skiff_health::planned::Running;
 use skiff_health::text::duration;
 use skiff_health::{Kind, Problem, Report, Severity, SiteState};
 use skiff_routes::health::{Filter, REPORT};
@@ -115,7 +116,7 @@ pub fn problem_lines(report: &Report, is_shown: impl Fn(&Problem) -> bool) -> Ve
 }
 
 fn entry(report: &Report, problem: &Problem, consequences: &[&Problem]) -> Vec<String> {
-    let age = duration(report.now.duration_since(problem.since).as_secs().max(0).unsigned_abs());
+    let age = age(report, problem.since);
     let mut lines = vec![row(&format!("{:?}", problem.severity), &format!("{} (for {age})", problem.summary))];
 
     lines.extend(problem.evidence.iter().map(|evidence| row("  Seen", evidence)));
@@ -129,6 +130,23 @@ fn entry(report: &Report, problem: &Problem, consequences: &[&Problem]) -> Vec<S
     let hidden = consequences.len().saturating_sub(CONSEQUENCES_MAX);
     lines.extend((hidden > 0).then(|| row("  Also", &format!("{hidden} more"))));
     lines
+}
+
+fn operation_lines(report: &Report) -> Vec<String> {
+    let mut lines = Vec::new();
+
+    for Running { summary, started_by, since, waiting } in report.operations.iter().take(INCIDENTS_MAX) {
+        let requester = if started_by.is_empty() { String::new() } else { format!(", started by {started_by}") };
+        let age = since.map(|since| format!(" (for {})", age(report, since))).unwrap_or_default();
+
+        lines.push(row("Running", &format!("{summary}{requester}{age}")));
+        lines.extend((!waiting.is_empty()).then(|| row("  Waits", waiting)));
+    }
+    lines
+}
+
+fn age(report: &Report, since: jiff::Timestamp) -> String {
+    duration(report.now.duration_since(since).as_secs().max(0).unsigned_abs())
 }
 
 fn site_lines(report: &Report) -> Vec<String> {
@@ -161,6 +179,7 @@ pub fn screen(report: &anyhow::Result<Report>, extra_rows: &[(&str, String)], ha
         Ok(report) => [
             vec![if has_own_problem { "Something is broken.".into() } else { report.verdict.one_line() }],
             extra_rows
+                .chain(operation_lines(report))
                 .chain(problem_lines(report, |problem| !has_tasks || problem.kind != Kind::TaskFailing))
                 .collect(),
             site_lines(report),

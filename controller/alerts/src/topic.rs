@@ -29,7 +29,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::VirtualIpFailing => "virtual-ip",
         Kind::CertificateExpiring => "certificate",
         Kind::TaskFailing => "tasks",
-        Kind::RebootStopped => "reboot",
+        Kind::RebootStopped | Kind::RebootSkipped => "reboot",
         _ => AVAILABILITY,
     }
 }

@@ -275,6 +275,13 @@ impl Heartbeats {
         now.duration_since(since).saturating_sub(grace)
     }
 
+    /// The silence of a node whose agent has announced its stop. Its machine may be down before [`Self::absence`] grows.
+    pub fn stopped_for(&self, name: &str, now: Instant) -> Duration {
+        let nodes = self.nodes();
+        let stopped = nodes.get(name).filter(|node| node.stopping);
+        stopped.map_or(Duration::ZERO, |node| now.duration_since(node.last_heartbeat))
+    }
+
     /// Per-node metrics in the Prometheus text format.
     pub fn metrics(&self, now: Instant) -> String {
         let nodes = self.nodes();

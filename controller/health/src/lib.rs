@@ -21,6 +21,7 @@ mod machines;
 pub mod network;
 pub mod observations;
 mod paths;
+mod planned;
 mod pods;
 mod policies;
 mod servers;
@@ -63,10 +64,12 @@ pub fn evaluate(seen: &Observations, tenants: &TenantHealth, memory: &Memory) ->
         findings.add(tenants::outdated(seen));
     }
 
-    for problem in backup_problems(seen).into_iter().chain(task_problems(seen)) {
+    for problem in backup_problems(seen).into_iter().chain(task_problems(seen)).chain(seen.planned.problems.clone()) {
         findings.add(problem);
     }
 
+    planned::excuse(seen, &mut findings.problems);
+    report.operations.clone_from(&seen.planned.operations);
     report.problems = causes::link(&mut findings);
     (report.with_verdict(), findings.after)
 }

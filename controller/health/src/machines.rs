@@ -130,7 +130,7 @@ fn failover(seen: &Observations, name: &str) -> Option<String> {
     }
 
     let spares = seen.view.pods.values().filter(|pod| pod.spare_for.is_some() && replicas.contains(pod.replica_id()));
-    let ready = spares.filter(|pod| pod.is_ready() && !pod.is_suspected).count();
+    let ready = spares.filter(|pod| skiff_reconcile::serving::serves(&seen.view, pod)).count();
     Some(format!(
         "took its {} out of service, and has {} ready elsewhere",
         count(replicas.len(), "pod"),

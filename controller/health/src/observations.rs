@@ -2,6 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_health::observed::{NodeHealth, ServerHealth};
+use skiff_health::planned::Planned;
 use skiff_reconcile::sites::Site;
 use skiff_routes::addresses::VirtualIpStatus;
 use skiff_routes::backup::ClusterStatus;
@@ -32,6 +33,7 @@ pub struct Observations {
     pub ca_expiry: Option<Timestamp>,
     /// The server has no recent evaluation of workloads and sites.
     pub are_tenants_outdated: bool,
+    pub planned: Planned,
 }
 
 /// The evaluating server's place in the cluster.
@@ -78,6 +80,8 @@ impl Server {
 pub struct Node {
     /// For how long this server has missed its heartbeats.
     pub absence: Duration,
+    /// For how long its agent has been stopped, which at first does not count as an absence.
+    pub stopped_for: Duration,
     /// `None` without a recent report.
     pub health: Option<Arc<NodeHealth>>,
     /// Its clock minus this server's.

@@ -90,7 +90,10 @@ fn runs(seen: &Observations, absent: &Absent<'_>, name: &str) -> bool {
     let is_heard_elsewhere =
         || seen.server_reports().any(|(_, report)| report.silent_nodes.iter().all(|node| node != name));
     let is_heard = |absence| absence < HEARTBEAT_DELAY || (absence > 5 * HEARTBEAT_DELAY && is_heard_elsewhere());
-    !absent.contains_key(name) && seen.nodes.get(name).is_some_and(|node| is_heard(node.absence))
+    let Some(node) = seen.nodes.get(name) else { return false };
+
+    let is_restarting = node.absence < HEARTBEAT_DELAY && node.stopped_for >= HEARTBEAT_DELAY;
+    !absent.contains_key(name) && is_heard(node.absence) && !is_restarting
 }
 
 fn end<'o>(seen: &'o Observations, name: &'o str) -> End<'o> {
@@ -98,8 +101,9 @@ fn end<'o>(seen: &'o Observations, name: &'o str) -> End<'o> {
     End { name, is_server: seen.servers.contains_key(name), placement }
 }
 
-/// Assigns each broken path to one of its ends. An agent behind NAT without WireGuard comes first, then the node with
-/// the most broken paths. Of two equals, an agent is likelier than a server, and a new node likelier than an old one.
+/// Assigns each broken path to one of its ends. A machine in maintenance comes first, then an agent behind NAT without
+/// WireGuard, then the node with the most broken paths. Of two equals, an agent is likelier than a server, and a new
+/// node likelier than an old one.
 fn blame<'o>(seen: &'o Observations, mut broken: Edges<'o>) -> Vec<(&'o str, BTreeSet<&'o str>)> {
     let traits = |name: &'o str| {
         let end = end(seen, name);
@@ -111,7 +115,7 @@ fn blame<'o>(seen: &'o Observations, mut broken: Edges<'o>) -> Vec<(&'o str, BTr
     let traits: BTreeMap<_, _> = broken.keys().copied().map(traits).collect();
     let likelihood = |(name, peers): &(&&str, &BTreeSet<&str>)| {
         let (is_behind_nat, is_agent, created) = traits[**name];
-        (is_behind_nat, peers.len(), is_agent, created)
+        (seen.planned.machines.contains(**name), is_behind_nat, peers.len(), is_agent, created)
     };
 
     let mut blamed = Vec::new();

@@ -3,6 +3,7 @@
 use crate::findings::{Findings, ago};
 use crate::machines::{Absence, Absent, SILENCE};
 use crate::observations::{Contact, Observations, Role, Server};
+use skiff_base::quorum;
 use skiff_health::disk::DiskFault;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_types::plural::count;
@@ -141,7 +142,7 @@ fn reported_problems(seen: &Observations, name: &str, server: &Server) -> Vec<Pr
 fn quorum_problem(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> Option<Problem> {
     let voters = seen.servers.values().filter(|server| server.is_voter).count();
     let working = voters - missing.len();
-    let majority = voters / 2 + 1;
+    let majority = quorum::majority(voters);
 
     let names = (!missing.is_empty()).then(|| format!(", and not {}", missing.join(", ")));
     let share = format!("{working} of {} {}", count(voters, "server"), if working == 1 { "works" } else { "work" });
@@ -153,7 +154,10 @@ fn quorum_problem(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) ->
     let leaderless_for = if let Role::Leaderless(lasted) = seen.role { lasted } else { Duration::ZERO };
     if (leaderless_for >= ELECTION && !is_led(seen)) || (working < majority && !has_progress(seen, missing)) {
         let (summary, next_step) = describe_lost_quorum(seen, absent, missing);
-        let problem = new(Kind::QuorumLost, Severity::Critical, ago(seen.now, leaderless_for), &summary, &next_step);
+        // The plan of a server's restart announces this if the quorum needs every server.
+        let is_planned = voters == majority && seen.servers.keys().any(|name| seen.planned.machines.contains(name));
+        let severity = if is_planned { Severity::Notice } else { Severity::Critical };
+        let problem = new(Kind::QuorumLost, severity, ago(seen.now, leaderless_for), &summary, &next_step);
         return Some(Problem {
             action: Some("leaves the running pods and their routes as they are".into()),
             ..problem
@@ -168,7 +172,9 @@ fn quorum_problem(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) ->
         return Some(new(Kind::QuorumAtRisk, Severity::Notice, seen.now, summary, "add a third server"));
     };
 
-    let is_planned = missing.iter().all(|name| absent.get(name) == Some(&Absence::Maintenance));
+    let is_planned = missing
+        .iter()
+        .all(|name| absent.get(name) == Some(&Absence::Maintenance) || seen.planned.machines.contains(*name));
     let severity = if is_planned { Severity::Notice } else { Severity::Warning };
     let next_step = format!("bring {} back before you restart any other server", missing.join(" and "));
     Some(Problem {

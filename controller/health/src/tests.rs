@@ -1,6 +1,7 @@
 //! Each case changes one thing in a healthy cluster, and expects the whole list.
 
 mod paths;
+mod planned;
 mod sites;
 mod storage;
 mod tenants;

@@ -13,6 +13,7 @@
 //! | `startup` | The order in which a server starts and stops. `startup/tasks.rs` lists the background tasks |
 //! | `admin` | The list of Skiff's own routes |
 //! | One for each feature, such as `backup` or `nodes` | Its tasks and request handlers. No two import each other |
+//! | `operations` | The record of maintenance, through which features exclude each other |
 //! | `messaging` | Requests to nodes and other servers, events, and the router |
 //! | `state` | What the tasks and handlers of all features share |
 //! | `config` | The flags, the cluster's address ranges, and the data directory |
@@ -43,11 +44,12 @@ mod encryption;
 mod health;
 mod images;
 mod logs;
+pub mod maintenance;
 mod manifests;
 mod membership;
 mod messaging;
 mod nodes;
-pub mod reboots;
+mod operations;
 mod rollouts;
 mod scheduling;
 pub mod settings;

@@ -8,6 +8,7 @@ pub mod disk_monitor;
 pub mod forecast;
 pub mod observed;
 pub mod placement;
+pub mod planned;
 mod problem;
 pub mod received;
 mod report;

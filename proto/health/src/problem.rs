@@ -138,10 +138,18 @@ pub enum Kind {
     AlertsFailing,
     TaskFailing,
     RebootStopped,
+    RebootSkipped,
     NotObserved,
     /// A kind of a later release.
     #[serde(other)]
     Other,
+}
+
+impl Kind {
+    /// Whether any machine has this problem while it restarts.
+    pub fn is_absence(self) -> bool {
+        matches!(self, Kind::MachineLost | Kind::ServerDown | Kind::NodeNotReady | Kind::NodeUnreachable)
+    }
 }
 
 /// What a problem is about.

@@ -1,5 +1,6 @@
 //! One server's verdict on the cluster, as `GET /skiff/health` returns it.
 
+use crate::planned::Running;
 use crate::text::names;
 use crate::{Kind, Problem, Severity, Subject, SubjectKind};
 use jiff::Timestamp;
@@ -24,6 +25,8 @@ pub struct Report {
     pub severity: Option<Severity>,
     /// The most severe first.
     pub problems: Vec<Problem>,
+    /// The maintenance in progress.
+    pub operations: Vec<Running>,
     pub sites: Vec<Site>,
     pub workloads: Vec<Workload>,
     /// The pods behind sites that are Ready or are endpoints, but do not serve.
@@ -104,6 +107,9 @@ impl Report {
         self.sites.retain(|site| scope.covers(&site.subject));
         self.workloads.retain(|workload| scope.covers(&workload.subject));
         self.failing_pods.retain(|pod| scope.covers(pod));
+        if !scope.covers(&Subject::cluster()) {
+            self.operations.clear();
+        }
 
         for problem in &mut self.problems {
             problem.cause.take_if(|cause| !cause.namespace.is_empty() && !scope.covers(cause));

@@ -28,6 +28,7 @@ pub mod images;
 pub mod logs;
 pub mod members;
 pub mod node;
+pub mod operations;
 mod path;
 pub mod reboot;
 mod route;

@@ -2,7 +2,9 @@
 
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::connection::KubeconfigArgs;
-use skiff_operations::drain::{self, Request};
+use skiff_operations::drain;
+use skiff_operations::maintenance::Session;
+use skiff_routes::operations::{DrainRequest, Request};
 use std::process::ExitCode;
 
 /// Cordon a node, move its pods away except those of DaemonSets, and wait until their replacements serve
@@ -19,6 +21,9 @@ pub struct Options {
     /// Also evict pods that have emptyDir or ephemeral volumes, whose data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
+    /// Fail instead of leaving a workload without a pod that serves, even briefly
+    #[arg(long)]
+    no_downtime: bool,
     #[command(flatten)]
     progress: ProgressArgs,
     #[command(flatten)]
@@ -26,9 +31,12 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let Options { node, move_volumes, dry_run, delete_emptydir_data, progress, cluster } = options;
+    let Options { node, move_volumes, dry_run, delete_emptydir_data, no_downtime, progress, cluster } = options;
     let api = cluster.api()?;
 
-    drain::run(&api, &Request { node, move_volumes, dry_run, delete_emptydir_data, progress }).await?;
+    let request =
+        Request::Drain(DrainRequest { node, move_volumes, moves: Vec::new(), delete_emptydir_data, no_downtime });
+    let session = Session::new(&api, progress);
+    session.until_interrupted(drain::run(&session, request, dry_run)).await?;
     Ok(ExitCode::SUCCESS)
 }

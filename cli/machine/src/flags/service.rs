@@ -272,8 +272,8 @@ fn component_name(name: &str) -> Result<String, ComponentError> {
 }
 
 /// Servers read the window from the cluster's settings, which hold the flag's text.
-fn reboot_window(text: &str) -> Result<String, skiff_server::reboots::InvalidWindow> {
-    skiff_server::reboots::Window::parse(text).map(|_| text.into())
+fn reboot_window(text: &str) -> Result<String, skiff_server::maintenance::InvalidWindow> {
+    skiff_server::maintenance::Window::parse(text).map(|_| text.into())
 }
 
 impl ServerArgs {

@@ -1,21 +1,22 @@
-//! The client side of one server or node during an upgrade: status, transfer, and a restart with another binary.
+//! The client side of one server or node during an upgrade: its status, and the transfer of a binary.
 
 use crate::binary::Binary;
 use crate::polling::Poller;
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use http_body_util::{Empty, StreamBody};
 use skiff_client::{Api, Error};
 use skiff_console::progress::Step;
+use skiff_procedures::{CallError, unreadiness};
+use skiff_routes::operations::Target;
 use skiff_routes::upgrade::{ACT, Action, MachineAction, MachineStatus};
 use skiff_routes::{MachineKind, Route, Stream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::time::timeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time beyond a trial's timeout for the machine to start its old binary again.
-const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(45);
+pub const CONCURRENT_REQUESTS: usize = 16;
 const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
@@ -38,29 +39,22 @@ pub struct Trial {
     pub min_ready: Duration,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum CallError {
-    /// An error response of the machine itself, which a retry does not change.
-    #[error("{0}")]
-    Rejected(String),
-    #[error(transparent)]
-    Failed(anyhow::Error),
-}
-
 pub const UNSUPPORTED: &str = "it runs a release without `skiff upgrade`; upgrade it by hand this once";
 
-impl From<Error> for CallError {
-    fn from(error: Error) -> CallError {
-        match error {
-            Error::NotFound(_) | Error::MethodNotAllowed(_) => CallError::Rejected(UNSUPPORTED.into()),
-            Error::Conflict(status) => CallError::Rejected(status.message),
-            Error::Server(status) if matches!(status.code, 502 | 503) => CallError::Failed(anyhow!(status.message)),
-            error => CallError::Failed(error.into()),
-        }
+fn call_error(error: Error) -> CallError {
+    match error {
+        Error::NotFound(_) | Error::MethodNotAllowed(_) => CallError::Rejected(UNSUPPORTED.into()),
+        Error::Conflict(status) => CallError::Rejected(status.message),
+        Error::Server(status) if matches!(status.code, 502 | 503) => CallError::Failed(status.message),
+        error => CallError::Failed(format!("{:#}", anyhow!(error))),
     }
 }
 
 impl Machine {
+    pub fn of(api: &Api, target: &Target) -> Machine {
+        Machine { api: api.clone(), name: target.name.clone(), kind: target.kind }
+    }
+
     pub fn is_server(&self) -> bool {
         self.kind == MachineKind::Server
     }
@@ -75,7 +69,7 @@ impl Machine {
 
     pub async fn call(&self, action: Action) -> Result<MachineStatus, CallError> {
         let response = timeout(REQUEST_TIMEOUT, self.send(action)).await;
-        Ok(response.context("it does not respond").map_err(CallError::Failed)??)
+        response.map_err(|_| CallError::Failed("it does not respond".into()))?.map_err(call_error)
     }
 
     /// Returns the status once the machine is healthy and no rollback is in progress.
@@ -83,14 +77,15 @@ impl Machine {
         let poller = Poller::new(POLL_INTERVAL, max_wait);
         loop {
             let problem = match self.call(Action::Status).await {
-                Ok(MachineStatus { problem: Some(problem), .. }) => anyhow!(problem),
-                Ok(status) if status.is_watched && !status.is_on_trial => anyhow!("an earlier upgrade is still active"),
-                Ok(status) => return Ok(status),
+                Ok(status) => match unreadiness(&status) {
+                    Some(problem) => problem,
+                    None => return Ok(status),
+                },
                 Err(CallError::Rejected(reason)) => bail!("{self} is not ready for an upgrade: {reason}"),
                 Err(CallError::Failed(error)) => error,
             };
             if poller.has_expired() {
-                return Err(problem.context(format!("{self} is not ready for an upgrade")));
+                bail!("{self} is not ready for an upgrade: {problem}");
             }
             poller.pause().await;
         }
@@ -100,7 +95,7 @@ impl Machine {
     pub async fn stage(&self, binary: &Binary, step: &Step) -> Result<(), CallError> {
         match self.send(Action::Copy { sha256: binary.sha256.clone() }).await {
             Err(Error::Gone(_)) => {}
-            copied => return Ok(copied.map(drop)?),
+            copied => return copied.map(drop).map_err(call_error),
         }
 
         let content = binary.content.clone();
@@ -113,55 +108,10 @@ impl Machine {
         });
 
         let body = StreamBody::new(futures_util::stream::iter(frames));
-        self.api.request_upload(&self.route(Action::Stage { sha256: binary.sha256.clone() }), body).await?;
+        self.api
+            .request_upload(&self.route(Action::Stage { sha256: binary.sha256.clone() }), body)
+            .await
+            .map_err(call_error)?;
         Ok(())
-    }
-
-    /// Restarts the machine with a staged binary, or continues that trial, and confirms it once it has stayed healthy.
-    /// After a failure, this waits for the machine to roll itself back.
-    pub async fn switch(&self, sha256: &str, trial: Trial, step: &Step) -> anyhow::Result<()> {
-        if self.call(Action::Status).await?.sha256 != sha256 {
-            // The restart can cut off the response, so the status decides.
-            let action = Action::Try { sha256: sha256.into(), timeout_seconds: trial.timeout.as_secs() };
-            if let Err(CallError::Rejected(reason)) = self.call(action).await {
-                bail!(reason);
-            }
-        }
-
-        let poller = Poller::new(POLL_INTERVAL, trial.timeout + ROLLBACK_TIMEOUT);
-        let mut healthy_since = None;
-        let mut problem = "it is restarting".to_owned();
-        while !poller.has_expired() {
-            poller.pause().await;
-            let since = healthy_since.take();
-            match self.call(Action::Status).await {
-                Ok(status) if status.sha256 != sha256 && !status.is_watched => {
-                    let reason = status.trial_failure.unwrap_or("it restarted before the confirmation".into());
-                    bail!("{reason} (last state: {problem}); the machine has returned to its installed binary");
-                }
-                Ok(status) if status.sha256 != sha256 => {}
-                Ok(MachineStatus { problem: Some(current), .. }) => problem = current,
-                Ok(_) => {
-                    let since = since.unwrap_or_else(Instant::now);
-                    healthy_since = Some(since);
-                    if since.elapsed() >= trial.min_ready {
-                        match self.call(Action::Confirm { sha256: sha256.into() }).await {
-                            Ok(_) => return Ok(()),
-                            Err(error) => {
-                                problem = format!("{error:#}");
-                                healthy_since = None;
-                            }
-                        }
-                    }
-                }
-                Err(_) => problem = "it does not respond".into(),
-            }
-
-            step.set_message(match healthy_since {
-                Some(_) => format!("{self}: checking that it stays healthy for {} s", trial.min_ready.as_secs()),
-                None => format!("{self}: waiting, because {problem}"),
-            });
-        }
-        bail!("it has not returned (last state: {problem}); a restart of its service starts its installed binary")
     }
 }

@@ -1,31 +1,35 @@
 //! A rolling upgrade of all servers and nodes.
 //!
-//! The command stores nothing. Each machine reports the checksum of the binary that it runs, so a second run continues
-//! where the first one stopped. `skiff_daemon::upgrade` describes how a machine protects itself from a bad binary.
+//! The command checks the machines, stages the binaries and takes a backup. Each machine reports the checksum of the
+//! binary that it runs, so a second run continues where the first one stopped. `skiff_daemon::upgrade` describes how a
+//! machine protects itself from a bad binary.
 
 mod in_memory;
 mod lock;
 mod machine;
+mod rollout;
 mod stored_objects;
 
 pub use machine::Trial;
 
 use crate::binary::Binary;
+use crate::maintenance::{Session, recent};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lock::UpgradeLock;
-use machine::Machine;
+use machine::{CONCURRENT_REQUESTS, Machine};
 use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_client::{Api, Error, Selector};
 use skiff_console::progress::ProgressArgs;
-use skiff_console::signals::interrupted;
+use skiff_procedures::upgrade_order;
+use skiff_routes::operations::{self, Line, Progress, State, UpgradeRequest};
 use skiff_routes::upgrade::{Action, MachineStatus, SERVERS, ServerList};
 use skiff_routes::{MachineKind, backup};
 use std::time::Duration;
 
 /// How long a machine may be unhealthy before the upgrade starts, as after an interrupted one.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
-const CONCURRENT_REQUESTS: usize = 16;
+const UP_TO_DATE: &str = "every machine already runs this binary\n";
 
 pub struct Request {
     pub binaries: Vec<Binary>,
@@ -47,11 +51,16 @@ impl Target<'_> {
     fn is_pending(&self) -> bool {
         self.status.sha256 != self.binary.sha256 || self.status.is_on_trial
     }
-}
 
-/// Sorts machines into the order of the upgrade: an interrupted trial, then servers with the leader last, then nodes.
-fn upgrade_order(machine: &Machine, status: &MachineStatus) -> (bool, bool, bool, String) {
-    (!status.is_on_trial, !machine.is_server(), status.is_leader, machine.name.clone())
+    fn to_stored(&self) -> operations::Target {
+        operations::Target {
+            kind: self.machine.kind,
+            name: self.machine.name.clone(),
+            sha256: self.binary.sha256.clone(),
+            is_pending: self.is_pending(),
+            is_on_trial: self.status.is_on_trial,
+        }
+    }
 }
 
 /// Returns the text for stdout.
@@ -65,23 +74,65 @@ pub async fn run(api: &Api, request: &Request) -> anyhow::Result<String> {
     }
 
     let lock = UpgradeLock::acquire(api, request.progress).await?;
-    let rollout = async {
+    let session = Session::new(api, request.progress);
+    let upgrade = async {
         crate::reboot::ensure_none(api).await?;
+        let earlier = last_upgrade(api, binaries).await?;
+        if let Some((progress, upgrade)) = earlier.as_ref().filter(|(progress, _)| progress.state.is_open()) {
+            return join(&session, progress, upgrade).await;
+        }
+
         let targets = list_targets(api, &servers, request).await?;
         if targets.iter().any(Target::is_pending) {
             stored_objects::report(api, binaries, request.progress).await;
         }
 
-        Rollout { targets, trial: request.trial, lock: &lock, progress: request.progress }.run(api, &entry_server).await
+        // A rollback returns to the binaries that an interrupted run has replaced, which may be of an earlier release.
+        let is_resumed = targets.iter().any(|target| target.machine.is_server() && target.status.previous.is_some());
+        let was_delegated = earlier.is_some_and(|(progress, _)| progress.state != State::Done);
+        let may_delegate = (!is_resumed || was_delegated) && binaries.iter().all(rollout::continues_operations);
+
+        let upgrade = Upgrade { targets, trial: request.trial, lock: &lock, progress: request.progress };
+        upgrade.run(&session, &entry_server, may_delegate).await
     };
 
     let result = tokio::select! {
-        result = rollout => result,
+        result = session.unless_interrupted(upgrade) => result,
         never = lock.renew_forever() => match never {},
-        () = interrupted()? => Err(anyhow!("interrupted; run the command again to resume")),
     };
     lock.release().await;
-    result
+    result?.unwrap_or_else(|_| Err(anyhow!("interrupted; run the command again to resume")))
+}
+
+/// The leader's latest upgrade, if it has these binaries. Fails while one with others runs.
+async fn last_upgrade(api: &Api, binaries: &[Binary]) -> anyhow::Result<Option<(Progress, UpgradeRequest)>> {
+    for progress in recent(api).await.context("checking for an upgrade in progress")?.into_iter().rev() {
+        let operations::Request::Upgrade(upgrade) = progress.request.clone() else { continue };
+
+        let is_same = upgrade.targets.iter().all(|target| binaries.iter().any(|binary| binary.sha256 == target.sha256));
+        ensure!(
+            is_same || !progress.state.is_open(),
+            "another upgrade is running (see `skiff status`); try again when it has ended"
+        );
+        return Ok(is_same.then_some((progress, upgrade)));
+    }
+    Ok(None)
+}
+
+async fn join(session: &Session<'_>, progress: &Progress, upgrade: &UpgradeRequest) -> anyhow::Result<String> {
+    session.follow(progress.id, Some(0), Duration::from_secs(upgrade.timeout_seconds)).await?;
+
+    let switched_before = progress.lines.iter().filter(|line| matches!(line, Line::Step(_))).count();
+    summary(session.api, upgrade, switched_before).await
+}
+
+/// It counts the machines that this command has seen switch.
+async fn summary(api: &Api, upgrade: &UpgradeRequest, switched_before: usize) -> anyhow::Result<String> {
+    let count = upgrade.targets.iter().filter(|target| target.is_pending).count().saturating_sub(switched_before);
+    let (Some(last), 1..) = (upgrade.targets.last(), count) else { return Ok(UP_TO_DATE.into()) };
+
+    let version = Machine::of(api, last).wait_healthy(PREFLIGHT_TIMEOUT).await?.version;
+    Ok(format!("upgraded {count} of {} to {version}\n", skiff_types::plural::count(upgrade.targets.len(), "machine")))
 }
 
 /// Returns the name of the server behind `api`, and all servers.
@@ -119,7 +170,7 @@ async fn list_targets<'a>(api: &Api, servers: &[Machine], request: &'a Request) 
     let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), kind: MachineKind::Node });
     let nodes = wait_healthy(nodes.collect(), PREFLIGHT_TIMEOUT).await;
     statuses.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
-    statuses.sort_by_key(|(machine, status)| upgrade_order(machine, status));
+    statuses.sort_by_key(|(machine, status)| upgrade_order(machine.kind, &machine.name, status));
 
     let target = |(machine, status): (Machine, MachineStatus)| {
         if let Some(blocker) = &status.blocker {
@@ -152,20 +203,20 @@ fn plan(targets: &[Target]) -> String {
     targets.iter().map(line).collect()
 }
 
-struct Rollout<'a> {
+struct Upgrade<'a> {
     targets: Vec<Target<'a>>,
     trial: Trial,
     lock: &'a UpgradeLock,
     progress: ProgressArgs,
 }
 
-impl Rollout<'_> {
-    /// Upgrades the cluster and returns a summary. `entry_server` is the server behind `api`.
-    async fn run(&self, api: &Api, entry_server: &str) -> anyhow::Result<String> {
-        let pending_count = self.targets.iter().filter(|target| target.is_pending()).count();
-        if pending_count == 0 {
+impl Upgrade<'_> {
+    /// Upgrades the cluster and returns a summary. `entry_server` is the server that the client reaches.
+    async fn run(&self, session: &Session<'_>, entry_server: &str, may_delegate: bool) -> anyhow::Result<String> {
+        let api = session.api;
+        if !self.targets.iter().any(Target::is_pending) {
             self.clean().await;
-            return Ok("every machine already runs this binary\n".into());
+            return Ok(UP_TO_DATE.into());
         }
 
         if let Err(error) = self.prepare(api, entry_server).await {
@@ -176,18 +227,13 @@ impl Rollout<'_> {
             bail!("{error:#}; no binary was replaced");
         }
 
-        let version = match self.replace().await {
-            Ok(version) => version,
-            Err(error) => match self.roll_back().await {
-                Ok(()) => bail!("{error:#}\nThe upgrade was rolled back."),
-                Err(rollback_error) => bail!("{error:#}\nThe rollback is incomplete: {rollback_error:#}"),
-            },
+        let upgrade = UpgradeRequest {
+            targets: self.targets.iter().map(Target::to_stored).collect(),
+            timeout_seconds: self.trial.timeout.as_secs(),
+            min_ready_seconds: self.trial.min_ready.as_secs(),
         };
-        self.clean().await;
-        Ok(format!(
-            "upgraded {pending_count} of {} to {version}\n",
-            skiff_types::plural::count(self.targets.len(), "machine")
-        ))
+        rollout::run(session, upgrade.clone(), may_delegate, self.lock).await?;
+        summary(api, &upgrade, 0).await
     }
 
     /// Stages the binaries and takes a backup.
@@ -211,63 +257,6 @@ impl Rollout<'_> {
             eprintln!("warning: {warning}");
         }
         step.set_message(format!("backup: {} on {}", backup.path, backup.server));
-        Ok(())
-    }
-
-    /// Waits until the machines that `filter` selects are healthy.
-    async fn wait_for(&self, filter: impl Fn(&Machine) -> bool) -> anyhow::Result<Vec<(Machine, MachineStatus)>> {
-        let machines = self.targets.iter().map(|target| target.machine.clone()).filter(|machine| filter(machine));
-        wait_healthy(machines.collect(), self.trial.timeout).await
-    }
-
-    /// Switches the pending machines and returns their new version.
-    async fn replace(&self) -> anyhow::Result<String> {
-        let mut pending: Vec<_> = self.targets.iter().filter(|target| target.is_pending()).collect();
-        while !pending.is_empty() {
-            let step = self.progress.step(format!("checking the servers; machines left: {}", pending.len()));
-            // A restart must not cost the quorum, and the leader may have changed.
-            let servers = self.wait_for(|machine| machine.is_server()).await?;
-            pending.sort_by_key(|target| {
-                let current =
-                    servers.iter().find(|(server, _)| target.machine.is_server() && server.name == target.machine.name);
-                upgrade_order(&target.machine, current.map_or(&target.status, |(_, status)| status))
-            });
-
-            let Target { machine, binary, .. } = pending.remove(0);
-            self.lock.check().await?;
-            machine.switch(&binary.sha256, self.trial, &step).await.with_context(|| format!("upgrading {machine}"))?;
-            step.set_message(format!("{machine}: upgraded"));
-        }
-
-        let _step = self.progress.step("checking all machines");
-        let mut machines = self.wait_for(|_| true).await?;
-        let last = machines.pop();
-        Ok(last.map(|(_, status)| status.version).unwrap_or_default())
-    }
-
-    /// Returns every upgraded machine to its previous binary, also those of an interrupted run.
-    async fn roll_back(&self) -> anyhow::Result<()> {
-        let mut failures = Vec::new();
-        for Target { machine, binary, .. } in self.targets.iter().rev() {
-            self.lock.check().await?;
-            let step = self.progress.step(format!("{machine}: checking whether to roll back"));
-            let restore = async {
-                let status = machine.call(Action::Status).await?;
-                let Some(previous) = status.previous.filter(|_| status.sha256 == binary.sha256) else { return Ok(()) };
-                if machine.is_server() {
-                    self.wait_for(|other| other.is_server() && other.name != machine.name).await?;
-                }
-                machine.switch(&previous, self.trial, &step).await?;
-                step.set_message(format!("{machine}: rolled back"));
-                anyhow::Ok(())
-            };
-            if let Err(error) = restore.await {
-                failures.push(format!("{machine}: {error:#}"));
-            }
-        }
-
-        ensure!(failures.is_empty(), "{}", failures.join("; "));
-        self.clean().await;
         Ok(())
     }
 

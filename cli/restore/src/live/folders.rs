@@ -24,7 +24,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct FolderPlan<'b> {
-    folder: &'b Folder,
+    pub folder: &'b Folder,
     copy: &'b Volume,
     step: Step,
     /// The folders of other projects that it replaces too.

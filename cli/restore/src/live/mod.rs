@@ -26,6 +26,7 @@ use skiff_backup::{Backup, SNAPSHOT};
 use skiff_client::Api;
 use skiff_console::signals::interrupted;
 use skiff_operations::connection::ClusterArgs;
+use skiff_operations::maintenance;
 use skiff_operations::replicated::Pool;
 use skiff_operations::volumes::claim_key;
 use skiff_operations::whatif::WhatIf;
@@ -126,10 +127,15 @@ pub async fn run(args: &LiveArgs, volumes: &[String], mut source: SourceArgs) ->
         return Ok(());
     }
 
-    let result = tokio::select! {
-        result = carry_out(&planner, &plan, &folders) => result,
-        () = interrupted()? => Err(anyhow::anyhow!("interrupted")),
+    let restore = async {
+        tokio::select! {
+            result = carry_out(&planner, &plan, &folders) => result,
+            () = interrupted()? => Err(anyhow::anyhow!("interrupted")),
+        }
     };
+    let nodes = plan.restores().map(|restore| &restore.node).chain(folders.iter().map(|plan| &plan.folder.node));
+    let replaced = plan.restores().map(|restore| restore.volume.name.clone()).collect();
+    let result = maintenance::restore::exclusively(&api, nodes.cloned().collect(), replaced, Box::pin(restore)).await;
     result.context("the restore is not complete, and can be repeated")?;
 
     let mut without_data = plan.without_data.clone();

@@ -2,13 +2,12 @@
 
 mod debug;
 mod members;
-mod upgrade;
 
 use crate::credentials::token_keys;
 use crate::messaging::router::Router;
 use crate::{
-    ServerState, alerts, backup, encryption, health, images, logs, reboots, settings, storage, timeline, virtual_ip,
-    volumes,
+    ServerState, alerts, backup, encryption, health, images, logs, maintenance, settings, storage, timeline,
+    virtual_ip, volumes,
 };
 use std::sync::Arc;
 
@@ -21,13 +20,12 @@ pub fn router(server: &Arc<ServerState>) -> Router {
     health::routes(&mut router);
     images::copies::routes(&mut router);
     logs::routes(&mut router);
+    maintenance::routes(&mut router);
     members::routes(&mut router);
-    reboots::routes(&mut router);
     settings::sync::routes(&mut router);
     storage::routes(&mut router);
     timeline::routes(&mut router);
     token_keys::routes(&mut router);
-    upgrade::routes(&mut router);
     virtual_ip::api::routes(&mut router);
     volumes::routes(&mut router);
     router

@@ -3,7 +3,7 @@
 //! Both leave a marker file. At the next start the server checks its flags against it, and lets new machines take over
 //! the Nodes of the former servers.
 
-use crate::{Options, ServerState, reboots};
+use crate::{Options, ServerState, operations};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ pub(crate) async fn finish(server: &ServerState) -> anyhow::Result<()> {
     let options = &server.options;
     let key = |name: &str| format!("{FORMER_SERVER_KEYS}{name}");
     if let Some(marker) = Marker::read(options) {
-        reboots::stop_after_restore(server).await?;
+        operations::stored::stop_after_restore(server).await?;
         for name in &marker.servers {
             server.store.txn(Txn::of(Op::put(key(name), ""))).await?;
         }

@@ -1,8 +1,8 @@
 //! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
 
-use crate::ServerState;
 use crate::messaging::router::Router;
 use crate::state::health_inputs::PAUSE_MIN;
+use crate::{ServerState, maintenance};
 use skiff_api::status::Status;
 use skiff_apiserver::{Permission, PermissionCheck};
 use skiff_health::{Report, Scope};
@@ -27,7 +27,15 @@ async fn respond(server: &ServerState, filter: Filter, may: &PermissionCheck) ->
     let report = fresh_report(server).await;
     let report =
         report.ok_or_else(|| Status::service_unavailable("this server has not evaluated the cluster; try again"))?;
-    Ok(Report::clone(&report).limited_to(&scope))
+
+    let mut report = Report::clone(&report).limited_to(&scope);
+    if !report.operations.is_empty() && !maintenance::may_follow(may).await {
+        for operation in &mut report.operations {
+            operation.started_by.clear();
+            operation.waiting.clear();
+        }
+    }
+    Ok(report)
 }
 
 async fn fresh_report(server: &ServerState) -> Option<Arc<Report>> {

@@ -2,6 +2,7 @@
 
 use super::certificates::Certificates;
 use super::own;
+use crate::operations::stored::Stored;
 use crate::state::health_inputs::Peer;
 use crate::{ServerState, backup, virtual_ip};
 use anyhow::Context as _;
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// A node's report is outdated once three later ones are missing.
 const REPORT_LIFETIME: Duration = INTERVAL.saturating_mul(4);
-const BACKUPS_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Sites = Arc<BTreeMap<Key, Site>>;
 
@@ -33,8 +34,12 @@ pub struct Observer {
 impl Observer {
     /// Leaves out the sites, which may take long to list. The certificates are those of the last evaluation's sites.
     pub async fn observe(&mut self, server: &Arc<ServerState>, last_sites: &Sites) -> Observations {
-        let backups = tokio::time::timeout(BACKUPS_TIMEOUT, backup::cluster_status(server)).await;
+        let backups = tokio::time::timeout(READ_TIMEOUT, backup::cluster_status(server)).await;
         let backups = tasks::report(backups.context("no response").flatten().context("reading the state of backups"));
+
+        // The leader's task for maintenance reports an error.
+        let stored = tokio::time::timeout(READ_TIMEOUT, Stored::read_locally(server)).await;
+        let record = if let Ok(Ok(stored)) = stored { stored.record } else { Default::default() };
 
         let view = server.view.read();
         let secrets = last_sites.values().flat_map(|site| &site.secrets).collect();
@@ -54,6 +59,7 @@ impl Observer {
             certificates,
             ca_expiry: self.certificates.ca_expiry(server.cluster_ca.bundle()),
             are_tenants_outdated: false,
+            planned: skiff_maintenance::planned(&record, &view, Timestamp::now()),
         }
     }
 
@@ -106,6 +112,7 @@ fn nodes(server: &ServerState, view: &View) -> BTreeMap<String, Node> {
         let report = reports.get(name).filter(|report| now.duration_since(report.at) < REPORT_LIFETIME);
         Node {
             absence: server.heartbeats.absence(name, now),
+            stopped_for: server.heartbeats.stopped_for(name, now),
             health: report.map(|report| report.health.clone()),
             clock_offset: report.map(|report| report.clock_offset()).unwrap_or_default(),
         }

@@ -12,7 +12,7 @@ use http::{Method, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skiff_api::status::Status;
-use skiff_apiserver::{ExtraService, Permission, PermissionCheck};
+use skiff_apiserver::{ExtraService, Permission, PermissionCheck, UserInfo};
 use skiff_json::Value;
 use skiff_routes::{ADMIN_PREFIX, Endpoint, Input, Parameters, Right, Route, Stream};
 use std::sync::Arc;
@@ -30,6 +30,12 @@ pub struct Call<Q, P = ()> {
     /// Checks further permissions, for [`Right::PerQuery`].
     pub may: PermissionCheck,
     pub head: Parts,
+}
+
+impl<Q, P> Call<Q, P> {
+    pub fn user(&self) -> UserInfo {
+        self.head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous)
+    }
 }
 
 /// A request before it is decoded.

@@ -7,8 +7,8 @@ use crate::messaging::tunnel;
 use crate::nodes::{liveness, welcome};
 use crate::state::Leader;
 use crate::{
-    ServerState, acme, alerts, backup, encryption, health, images, manifests, reboots, rollouts, scheduling, settings,
-    storage, timeline, virtual_ip, volumes,
+    ServerState, acme, alerts, backup, encryption, health, images, maintenance, manifests, rollouts, scheduling,
+    settings, storage, timeline, virtual_ip, volumes,
 };
 use skiff_apiserver::ApiServer;
 use skiff_daemon::clock::when_trusted;
@@ -72,7 +72,9 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("rollouts", |leader| rollouts::run(leader.leading));
     tasks.spawn("folders", backup::track_folders);
     tasks.spawn("volume-moves", volumes::run);
-    tasks.spawn("reboots", reboots::run);
+    tasks.spawn("kept-files", volumes::carry_files);
+    // It runs all maintenance. Its name is a label of metrics.
+    tasks.spawn("reboots", maintenance::run);
     tasks.spawn("storage", storage::run);
     tasks.spawn("storage-drain-guards", storage::guard_drains);
     tasks.spawn("storage-failover", storage::fail_over);

@@ -4,21 +4,27 @@ use super::{guards, machines, one_network, stored};
 use crate::ServerState;
 use crate::messaging::response::conflict;
 use crate::messaging::router::Router;
+use crate::operations::claims;
 use crate::volumes::check_servers;
 use anyhow::{Result, anyhow, bail, ensure};
 use futures_util::future::try_join_all;
+use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_routes::storage::{CHANGE, STATUS};
 use skiff_storage::observed::{DELETED, TEMPORARY, TRASH, even_capacity_bytes};
 use skiff_storage::request::{Machine, Request};
-use skiff_storage::spec::{Phase, Spec};
+use skiff_storage::spec::{Membership, Phase, Spec};
 use skiff_storage::status::{Health, Status, size};
 use skiff_storage_controller::{World, edit, status};
 use skiff_types::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
 use skiff_view::claims::claim_of;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub(crate) fn routes(router: &mut Router) {
     router.json(&STATUS, async |call| current_status(&call.server).await.map_err(conflict));
-    router.json(&CHANGE, async |call| Box::pin(change(&call.server, call.request)).await.map_err(conflict));
+    router.json(&CHANGE, async |call| {
+        Box::pin(change(&call.server, &call.user().name, call.request)).await.map_err(conflict)
+    });
 }
 
 async fn current_status(server: &ServerState) -> Result<Status> {
@@ -34,7 +40,7 @@ async fn current_status(server: &ServerState) -> Result<Status> {
     })
 }
 
-async fn change(server: &ServerState, request: Request) -> Result<Vec<String>> {
+async fn change(server: &Arc<ServerState>, user: &str, request: Request) -> Result<Vec<String>> {
     let client = server.client()?;
     let (current, version) = stored::load(&client).await?.unzip();
 
@@ -60,9 +66,25 @@ async fn change(server: &ServerState, request: Request) -> Result<Vec<String>> {
 
     let lines = describe(&next);
     if current.as_ref() != Some(&next) {
-        stored::store(&client, next, version.as_deref()).await?;
+        let activity = Activity::new(Kind::StorageChange, &unsettled(&next));
+        claims::exclusively(server, activity, user, stored::store(&client, next, version.as_deref())).await?;
     }
     Ok(lines)
+}
+
+/// The machines whose daemons are joining, leaving or being updated.
+fn unsettled(spec: &Spec) -> BTreeSet<String> {
+    let daemons = spec.daemons().filter(|daemon| daemon.membership != Membership::Member || daemon.image != spec.image);
+    daemons.map(|daemon| daemon.node.clone()).collect()
+}
+
+/// The same for the stored spec. Storage that has never run or is being deleted has no data to protect, and one whose
+/// spec is unreadable does not change.
+pub(crate) async fn changing_machines(server: &ServerState) -> BTreeSet<String> {
+    let spec = guards::running_spec(server)
+        .await
+        .inspect_err(|error| tracing::debug!("cannot read the storage's spec: {error:#}"));
+    spec.ok().flatten().as_ref().map(unsettled).unwrap_or_default()
 }
 
 async fn current_world(server: &ServerState, spec: Spec) -> Result<World> {

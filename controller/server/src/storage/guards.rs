@@ -113,7 +113,7 @@ async fn round(server: &ServerState, client: &Client, is_unhealthy: bool) -> Res
     })
 }
 
-async fn running_spec(server: &ServerState) -> Result<Option<Spec>> {
+pub(super) async fn running_spec(server: &ServerState) -> Result<Option<Spec>> {
     Ok(stored::load(&server.client()?).await?.map(|(spec, _)| spec).filter(|spec| spec.phase == Phase::Running))
 }
 

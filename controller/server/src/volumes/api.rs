@@ -5,11 +5,14 @@ use crate::ServerState;
 use crate::messaging::relay;
 use crate::messaging::response::{Reply, conflict};
 use crate::messaging::router::{Call, Router};
+use crate::operations::claims;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use http::{Request, StatusCode};
 use skiff_api::status::Status;
+use skiff_apiserver::Client;
 use skiff_json::{Value, json};
+use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_routes::volumes::{self, MoveRequest};
 use skiff_routes::{Empty, Route};
 use skiff_types::local_volumes::LocalVolume;
@@ -23,7 +26,9 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes(router: &mut Router) {
     router
-        .json(&volumes::MOVE, async |call| start(&call.server, call.request).await.map_err(conflict))
+        .json(&volumes::MOVE, async |call| {
+            start(&call.server, &call.request, &call.user().name).await.map_err(conflict)
+        })
         .on_malformed(malformed);
     router
         .json(&volumes::CANCEL, async |call| cancel(&call.server, &call.request).await.map_err(conflict))
@@ -59,10 +64,13 @@ async fn call_storage(Call { server, request, .. }: Call<Value>, path: &'static 
 }
 
 async fn upload(call: Call<Body, (String, String)>) -> Result<Reply<Empty>, Status> {
+    let user = call.user().name;
     let Call { server, parameters: (node, copy), request: body, .. } = call;
     let request = Request::post(format!("/restores/{copy}")).body(body).map_err(|error| conflict(error.into()))?;
 
-    node::while_alive(&server, &node, node::send(&server, &node, request))
+    // An older client does not announce its restore.
+    let upload = node::while_alive(&server, &node, node::send(&server, &node, request));
+    claims::exclusively(&server, Activity::new(Kind::Restore, [&node]), &user, upload)
         .await
         .map(|_| Reply::json(&Empty {}))
         .map_err(conflict)
@@ -73,11 +81,30 @@ async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {
     Ok(server.view.read())
 }
 
-/// Checks everything that can be known beforehand, and stores the move for the leader.
-async fn start(server: &ServerState, request: MoveRequest) -> anyhow::Result<Move> {
+/// Stores the move for the leader.
+async fn start(server: &Arc<ServerState>, request: &MoveRequest, user: &str) -> anyhow::Result<Move> {
+    let mut moving = check(server, request).await?;
+    if !request.dry_run {
+        claims::exclusively(server, Activity::of_move(&moving), user, store_new(&server.client()?, &mut moving))
+            .await?;
+    }
+    Ok(moving)
+}
+
+/// The drain already excludes other work.
+pub(crate) async fn start_for_drain(
+    server: &ServerState,
+    client: &Client,
+    request: &MoveRequest,
+) -> anyhow::Result<()> {
+    store_new(client, &mut check(server, request).await?).await
+}
+
+/// Checks everything that can be known beforehand.
+async fn check(server: &ServerState, request: &MoveRequest) -> anyhow::Result<Move> {
     let view = current_view(server).await?;
-    let mut moving = match request.class {
-        Some(class) => describe_class_change(server, &view, &request, class)?,
+    let moving = match request.class {
+        Some(class) => describe_class_change(server, &view, request, class)?,
         None => describe(&view, &request.volumes, &request.to)?,
     };
     ensure!(moving.class.is_some() || moving.from != moving.to, "the volume is on node {} already", moving.to);
@@ -89,10 +116,6 @@ async fn start(server: &ServerState, request: MoveRequest) -> anyhow::Result<Mov
     check_servers(server, &volumes::PROBE).await?;
     check_nodes(server, &moving).await?;
     mover::evict_pods(&server.client()?, &view, &moving, true).await?;
-
-    if !request.dry_run {
-        store_new(server, &mut moving).await?;
-    }
     Ok(moving)
 }
 
@@ -160,9 +183,9 @@ fn active_move(view: &View, volume: &str) -> Option<Move> {
     stored::moves(view).into_iter().find(|moving| moving.phase.is_active() && moving.includes(volume))
 }
 
-async fn store_new(server: &ServerState, moving: &mut Move) -> anyhow::Result<()> {
-    moving.id = server.store.revision();
-    stored::update(&server.client()?, &moving.volumes[0].name, |volume| {
+async fn store_new(client: &Client, moving: &mut Move) -> anyhow::Result<()> {
+    moving.id = client.revision();
+    stored::update(client, &moving.volumes[0].name, |volume| {
         // A new state would replace the only reference to that image.
         let has_image = |other: &Move| other.phase == Phase::RolledBack && other.class == Some(Class::Replicated);
         if let Some(other) = Move::of(volume).filter(has_image) {
@@ -221,7 +244,7 @@ async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Move> {
 
     let Some(active) = active_move(&view, volume) else {
         let mut moving = cancelled(describe(&view, &[volume.to_owned()], "")?);
-        store_new(server, &mut moving).await?;
+        store_new(&server.client()?, &mut moving).await?;
         return Ok(moving);
     };
 

@@ -18,7 +18,7 @@ pub static FORWARDED: Route<Request, Overview> = Route::post("/skiff/admin/reboo
 /// For other servers: succeeds if this one is ready, and has caught up with the leader.
 pub static PROBE: Route<(), Overview> = Route::without_body(Method::Post, "/skiff/admin/reboot/probe");
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Request {
     /// If a run with this selection is in progress, the response has that run and no plan.
@@ -26,6 +26,12 @@ pub enum Request {
         selection: Selection,
         timeout_seconds: u64,
         dry_run: bool,
+        /// An earlier release ignores it, which [`Plan::is_enforced`] shows.
+        #[serde(default)]
+        no_downtime: bool,
+        /// The user's name, which the first server fills in.
+        #[serde(default)]
+        requester: String,
     },
     Resume,
     Cancel,
@@ -50,6 +56,8 @@ pub struct Plan {
     pub notes: Vec<String>,
     /// How long the cluster's last reboot took.
     pub reboot_seconds: Option<u64>,
+    /// The leader interrupts nothing that the plan does not name.
+    pub is_enforced: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

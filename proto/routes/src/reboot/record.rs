@@ -23,6 +23,9 @@ pub struct Run {
     /// Why the replicas could not be spread at the end.
     pub not_spread: Option<String>,
     pub history: History,
+    /// The pods that were down with their machines while no other replica served, and those that have ended for good.
+    pub interrupted: BTreeSet<String>,
+    pub lost: BTreeSet<String>,
 }
 
 /// What each run passes on to the next.
@@ -59,6 +62,31 @@ pub struct Machine {
     pub was_cordoned: bool,
     /// The number of ready pods that each of the machine's workloads had in the cluster, by UID.
     pub ready_before: BTreeMap<String, usize>,
+    /// Its agent starts the pods that stay on it again.
+    pub keeps_pods: bool,
+    /// Why an unattended run has left it out.
+    pub skipped_because: Option<String>,
+}
+
+impl Machine {
+    /// A sentence that may contain tenants' text.
+    pub fn state(&self) -> String {
+        let name = &self.name;
+        match self.step {
+            Step::Pending => format!("{name} waits for its turn"),
+            Step::Draining => format!("{name} is being drained"),
+            Step::Rebooting => format!("{name} is rebooting"),
+            Step::Settling => format!("{name} is back, and recovers"),
+            Step::Done if self.was_cordoned => format!("{name} was rebooted, and stays cordoned as before"),
+            Step::Done => format!("{name} was rebooted"),
+            Step::Skipped => match &self.skipped_because {
+                Some(reason) => format!("{name} was not rebooted, because {reason}"),
+                None => format!("{name} was not rebooted"),
+            },
+            Step::Abandoned => format!("{name} stays cordoned; when it is back, run `skiff uncordon {name}`"),
+            Step::Unknown => format!("{name} is at a step of a newer release"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -72,7 +100,7 @@ pub enum Step {
     /// It is uncordoned, and its pods and its copies of volumes return.
     Settling,
     Done,
-    /// The run was cancelled, or the window closed, before its reboot.
+    /// The run was cancelled, the window closed, or an unattended reboot would have lost something.
     Skipped,
     /// The run was cancelled while it was away. It stays cordoned.
     Abandoned,
@@ -115,6 +143,16 @@ impl Run {
         let open = self.machines.iter().enumerate();
         let open = open.filter(|(_, machine)| machine.step.is_active() || machine.step == Step::Pending);
         open.min_by_key(|(_, machine)| (!machine.step.is_active(), machine.name == leader)).map(|(index, _)| index)
+    }
+
+    /// What the run does now.
+    pub fn activity(&self) -> String {
+        let subject = match self.machines.iter().find(|machine| machine.step.is_active()) {
+            Some(machine) => machine.state(),
+            None if self.machines.iter().any(|machine| machine.step == Step::Pending) => "checking the cluster".into(),
+            None => "spreading the replicas".into(),
+        };
+        if self.waiting.is_empty() { subject } else { format!("{subject}: {}", self.waiting) }
     }
 
     pub fn problem(&self) -> Option<Problem> {

@@ -3,20 +3,25 @@
 //! The Node is deleted last, so a repeated command still finds a machine that it has already uninstalled.
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use skiff_client::kinds::{Node, NodeExt as _, Pod};
+use skiff_base::quorum::{self, Absence, Quorum, Voter};
+use skiff_client::kinds::{Node, NodeExt as _, Pod, ResourceExt as _};
 use skiff_client::{Api, ResultExt as _};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::progress::ProgressArgs;
+use skiff_disruption::{Disruption, Question, StorageCost, cost};
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::hosts::control::{Server, State};
 use skiff_operations::hosts::host::{Facts, Host, Unreachable, is_same_cluster};
 use skiff_operations::hosts::kubeconfig::{UserConfig, first_responding, update_servers};
 use skiff_operations::hosts::ssh::{Destination, quote};
+use skiff_operations::maintenance::Session;
 use skiff_operations::polling::Poller;
 use skiff_operations::relays::{ADD_RELAY, dependent_pair};
 use skiff_operations::whatif::WhatIf;
 use skiff_operations::{drain, images, storage};
+use skiff_routes::operations::{DrainRequest, Request};
 use skiff_types::local_volumes::LocalVolume;
+use skiff_view::claims::claim_of;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -29,7 +34,7 @@ const IMAGES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Drain a host, uninstall Skiff there over SSH, and delete it from the cluster
 ///
 /// The command fails before it changes anything if the cluster would lose its quorum, its last server or the only copy
-/// of some data. After an interruption, run it again.
+/// of some data, or if a workload would be left with no pod that runs. After an interruption, run it again.
 #[derive(clap::Args, Debug)]
 #[group(id = "removal")]
 pub struct Options {
@@ -47,9 +52,12 @@ pub struct Options {
     /// Also delete the volumes and backups that remain on the host
     #[arg(long)]
     purge: bool,
-    /// Continue even if the drain fails, or the cluster loses its quorum, its last server or data
+    /// Continue even if the drain fails, or the cluster loses its quorum, its last server, a workload or data
     #[arg(long)]
     force: bool,
+    /// Only print what would move, and what would be interrupted or lost
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -96,7 +104,7 @@ async fn remove_lost(destination: &Destination, api: &Api, state: &State, option
     let is_running = state.node(name).is_some_and(Node::is_ready) || state.server(name).is_some_and(Server::is_up);
     ensure!(!is_running, "{name} is running; remove it without --lost, or switch it off first");
     check_losses(api, state, name, false, options).await?;
-    delete(api, state, name, options).await
+    delete(&Session::new(api, options.progress), state, name, options).await
 }
 
 fn has_address(state: &State, name: &str, hostname: &str) -> bool {
@@ -118,21 +126,39 @@ async fn remove_reachable(host: &Host, api: &Api, state: &State, options: &Optio
         None if options.purge => confirm(&[format!("--purge deletes the volumes and backups on {label}")], options)?,
         None => {}
     }
-    if let Some(name) = name.as_ref().filter(|_| is_drainable) {
-        drain(name, options).await?;
-    }
 
-    let is_installed = facts.joined.is_some() || !facts.installed.is_empty();
-    if is_installed || (name.is_some() && !facts.binaries.is_empty()) {
-        uninstall(host, &facts, options).await.context(label.clone())?;
-    }
-
-    match name {
-        Some(_) if is_last => {
-            outln!("removed {label}, which was the last server; the cluster no longer exists");
-            UserConfig::open(options.cluster.source().file.as_deref())?.forget(&api.ca)
+    let session = Session::new(api, options.progress);
+    let removal = async {
+        if let (Some(name), false) = (&name, is_last) {
+            drain(&session, name, is_drainable, options).await?;
         }
-        Some(name) => delete(api, state, &name, options).await,
+
+        let is_installed = facts.joined.is_some() || !facts.installed.is_empty();
+        if (is_installed || (name.is_some() && !facts.binaries.is_empty()))
+            && let Err(error) = uninstall(host, &facts, options).await
+        {
+            session.cancel().await;
+            return Err(error.context(label.clone()));
+        }
+        finish(&session, label, name.as_deref(), is_last, state, options).await
+    };
+    session.until_interrupted(removal).await
+}
+
+async fn finish(
+    session: &Session<'_>,
+    label: &str,
+    name: Option<&str>,
+    is_last: bool,
+    state: &State,
+    options: &Options,
+) -> anyhow::Result<()> {
+    match name {
+        Some(_) if is_last && !options.dry_run => {
+            outln!("removed {label}, which was the last server; the cluster no longer exists");
+            UserConfig::open(options.cluster.source().file.as_deref())?.forget(&session.api.ca)
+        }
+        Some(name) => delete(session, state, name, options).await,
         None => {
             outln!("{label} is not a machine of the cluster");
             Ok(())
@@ -171,17 +197,17 @@ fn identify(facts: &Facts, api: &Api, state: &State) -> anyhow::Result<Option<St
 /// What the removal of a server would do to the others, if it is harmful.
 fn quorum_loss(servers: &[Server], name: &str) -> Option<String> {
     servers.iter().find(|server| server.name == name && server.is_voter())?;
-    let others = servers.iter().filter(|server| server.name != name && server.is_voter());
-    let (up, down): (Vec<_>, Vec<_>) = others.partition(|server| server.is_up());
+    let voters = servers.iter().filter(|server| server.is_voter());
+    let voters: Vec<_> = voters.map(|server| Voter { name: server.name.clone(), is_up: server.is_up() }).collect();
 
-    match down.first() {
-        None if up.is_empty() => Some(format!(
+    match quorum::without(&voters, name, Absence::Leaves) {
+        Quorum::Kept => None,
+        Quorum::TooFewServers => Some(format!(
             "{name} is the last server, so this DELETES THE CLUSTER; add another server first, or take a backup"
         )),
-        Some(Server { name: other, .. }) if up.len() <= down.len() => Some(format!(
+        Quorum::NeedsServer(other) => Some(format!(
             "the cluster would LOSE ITS QUORUM, because {other} is down; start it, or run `skiff cluster remove --lost {other}`"
         )),
-        _ => None,
     }
 }
 
@@ -191,9 +217,17 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
     let cluster = WhatIf::load(api).await?;
     let view = &cluster.view;
 
-    let volumes = view.persistent_volumes.iter().map(|(_, volume)| volume);
-    let volumes = volumes.filter(|volume| volume.metadata.deletion_timestamp.is_none());
-    let volumes = volumes.filter(|volume| LocalVolume::of(volume).is_some_and(|local| local.node == name)).count();
+    let replicated = storage::status_if_enabled(api).await?;
+    let question = Question::new(Disruption::Removal, name, jiff::Timestamp::now());
+    let cost = cost(view, &Question { storage: replicated.as_ref(), ..question });
+
+    let (movable, fixed): (Vec<_>, Vec<_>) =
+        cost.only_copies.iter().partition(|volume| LocalVolume::of(volume).is_some());
+    for volume in fixed.iter().filter(|volume| claim_of(volume).is_some()) {
+        losses.push(format!("{name} has the ONLY COPY of the PersistentVolume {}; move its data first", volume.name()));
+    }
+
+    let volumes = movable.len();
     if volumes > 0 && !(is_drainable && options.move_volumes) {
         let fix = if is_drainable { "pass --move-volumes" } else { "volumes can move only while their node is Ready" };
         let volumes = skiff_types::plural::count(volumes, "volume");
@@ -210,8 +244,7 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
         losses.push(format!("{name} has the ONLY COPY of the folder {path}; move the folder and its workload first"));
     }
 
-    let replicated = storage::status_if_enabled(api).await?;
-    if replicated.is_some_and(|status| status.machines.iter().any(|machine| machine.node == name)) {
+    if cost.storage == Some(StorageCost::LosesCopy) {
         losses.push(format!(
             "{name} has a copy of the replicated volumes; run `skiff storage add NEW --replace {name}` or `skiff storage \
              remove {name}` first"
@@ -261,27 +294,24 @@ fn confirm(losses: &[String], options: &Options) -> anyhow::Result<()> {
         return Ok(());
     }
     outln!("{}", losses.join("\n"));
-    options.confirm.ask()
+    if options.dry_run { Ok(()) } else { options.confirm.ask() }
 }
 
-async fn drain(node: &str, options: &Options) -> anyhow::Result<()> {
-    let request = drain::Request {
-        node: node.to_owned(),
-        move_volumes: options.move_volumes,
-        dry_run: false,
-        delete_emptydir_data: options.delete_emptydir_data || options.force,
-        progress: options.progress,
-    };
-    match drain::run(&options.cluster.api()?, &request).await {
-        // A volume that the user wants moved is never left behind.
-        Err(error) if options.force && !options.move_volumes => eprintln!("continuing because of --force: {error:#}"),
-        outcome => outcome.with_context(|| format!("draining {node}"))?,
-    }
-    Ok(())
+/// Takes the removal's turn, also for a machine that cannot be drained.
+async fn drain(session: &Session<'_>, node: &str, is_drainable: bool, options: &Options) -> anyhow::Result<()> {
+    let Options { move_volumes, delete_emptydir_data, force, dry_run, .. } = *options;
+    let drain = DrainRequest { node: node.into(), move_volumes, delete_emptydir_data, ..DrainRequest::default() };
+
+    drain::run(session, Request::Removal { drain, is_drainable, force }, dry_run).await
 }
 
 async fn uninstall(host: &Host, facts: &Facts, options: &Options) -> anyhow::Result<()> {
     let binary = facts.binaries.first().context("it has no skiff binary; copy one to /usr/local/bin there")?;
+    if options.dry_run {
+        outln!("uninstall Skiff on {}", host.label);
+        return Ok(());
+    }
+
     let force = if options.force { "--force" } else { "" };
     let purge = if options.purge { "--purge" } else { "" };
 
@@ -297,20 +327,32 @@ async fn uninstall(host: &Host, facts: &Facts, options: &Options) -> anyhow::Res
 }
 
 /// Deletes a machine's server and Node, and points the kubeconfig at another server if it needs one.
-async fn delete(api: &Api, state: &State, name: &str, options: &Options) -> anyhow::Result<()> {
+async fn delete(session: &Session<'_>, state: &State, name: &str, options: &Options) -> anyhow::Result<()> {
+    if options.dry_run {
+        outln!("delete {name} from the cluster");
+        return Ok(());
+    }
+
+    let api = session.api;
     let others = state.voters().filter(|server| server.name != name);
     let mut addresses = vec![api.host().to_owned()];
     addresses.extend(others.flat_map(|server| state.api_addresses(server)));
 
+    let failure = || format!("cannot delete {name} from the cluster; repeat this command");
+    let plan = session.submit(&Request::Deletion { name: name.into() }, false).await.with_context(failure)?;
+    let operation = plan.and_then(|plan| plan.id);
+    if let Some(id) = operation {
+        session.follow(id, None, Duration::ZERO).await?;
+    }
+
     let delete = || async {
-        if State::read(api).await?.server(name).is_some() {
-            api.remove_member(name).await?;
+        if operation.is_none() {
+            delete_directly(api, name).await?;
         }
-        api.all::<Node>().delete(name).await.if_found()?;
         State::read(api).await
     };
     let remaining = Poller::new(POLL_INTERVAL, ELECTION_TIMEOUT).retry(delete, |_| true).await;
-    let remaining = remaining.with_context(|| format!("cannot delete {name} from the cluster; repeat this command"))?;
+    let remaining = remaining.with_context(failure)?;
 
     update_servers(api, options.cluster.source().file.as_deref()).await;
     let is_virtual = api.addresses().await?.virtual_ip.is_some_and(|ip| ip.api == api.host());
@@ -321,6 +363,15 @@ async fn delete(api: &Api, state: &State, name: &str, options: &Options) -> anyh
         }
     }
     outln!("removed {name}; {}", remaining.summary());
+    Ok(())
+}
+
+/// For a cluster with a server of an earlier release.
+async fn delete_directly(api: &Api, name: &str) -> anyhow::Result<()> {
+    if State::read(api).await?.server(name).is_some() {
+        api.remove_member(name).await?;
+    }
+    api.all::<Node>().delete(name).await.if_found()?;
     Ok(())
 }
 

@@ -29,7 +29,7 @@ pub struct Options {
     /// Reboot every machine
     #[arg(long, group = "what")]
     all: bool,
-    /// Reboot the machines that have the file /run/reboot-required
+    /// Reboot the machines that have the file /run/reboot-required, or have installed a newer kernel since their boot
     #[arg(long, group = "what")]
     needed: bool,
     /// Show the current or last run, and the maintenance window
@@ -44,6 +44,9 @@ pub struct Options {
     /// Only print the order, and what would be interrupted for about how long
     #[arg(long, conflicts_with_all = ["status", "resume", "cancel"])]
     dry_run: bool,
+    /// Fail instead of leaving a workload without a pod that serves, even briefly
+    #[arg(long, conflicts_with_all = ["status", "resume", "cancel"])]
+    no_downtime: bool,
     /// Stop the run if a machine takes longer to drain, to return, or to recover its pods and volumes
     #[arg(long, value_name = "DURATION", default_value = "15m", conflicts_with_all = ["status", "resume", "cancel"], value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
     timeout: u32,
@@ -54,7 +57,7 @@ pub struct Options {
 }
 
 impl Options {
-    fn request(&self) -> Request {
+    fn request(&self, dry_run: bool) -> Request {
         let selection = match self {
             Options { resume: true, .. } => return Request::Resume,
             Options { cancel: true, .. } => return Request::Cancel,
@@ -62,7 +65,13 @@ impl Options {
             Options { needed: true, .. } => Selection::Needed,
             _ => Selection::Named(self.nodes.iter().cloned().collect()),
         };
-        Request::Start { selection, timeout_seconds: self.timeout.into(), dry_run: self.dry_run }
+        Request::Start {
+            selection,
+            timeout_seconds: self.timeout.into(),
+            dry_run,
+            no_downtime: self.no_downtime,
+            requester: String::new(),
+        }
     }
 }
 
@@ -74,8 +83,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
+    if options.no_downtime {
+        ensure_enforced(&api, &options).await?;
+    }
+
     // A request is never repeated, because the first one's run may be over by then.
-    let response = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request())).await;
+    let response = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request(options.dry_run))).await;
     let Overview { run, plan, .. } = response.map_err(explain)?;
     if let Some(plan) = &plan {
         print_text(&report::plan(plan))?;
@@ -87,6 +100,20 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// An older leader ignores `--no-downtime`. A run that is in progress has no dry run, and keeps its own flags.
+async fn ensure_enforced(api: &Api, options: &Options) -> anyhow::Result<()> {
+    if read(api).await.map_err(explain)?.run.is_some_and(|run| !run.is_over) {
+        return Ok(());
+    }
+
+    let overview = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request(true))).await.map_err(explain)?;
+    ensure!(
+        overview.plan.is_some_and(|plan| plan.is_enforced),
+        "a server runs an older release, which ignores --no-downtime; run `skiff upgrade`"
+    );
+    Ok(())
+}
+
 fn explain(error: Error) -> anyhow::Error {
     match error {
         Error::NotFound(_) => anyhow!("a server runs an older release; run `skiff upgrade`"),
@@ -96,7 +123,7 @@ fn explain(error: Error) -> anyhow::Error {
 
 /// Returns the run once it is over or has stopped. The API may be down for as long as a machine is.
 async fn follow(api: &Api, mut run: Run, progress: ProgressArgs) -> anyhow::Result<Run> {
-    let step = progress.step(report::activity(&run));
+    let step = progress.step(run.activity());
     let outage_max = Duration::from_secs(run.timeout_seconds) + READ_TIMEOUT * 6;
 
     while !run.is_over && run.stop.is_none() {
@@ -104,11 +131,11 @@ async fn follow(api: &Api, mut run: Run, progress: ProgressArgs) -> anyhow::Resu
         poller.pause().await;
 
         let is_transient = |error: &Error| {
-            step.set_message(format!("{}; the API does not respond", report::activity(&run)));
+            step.set_message(format!("{}; the API does not respond", run.activity()));
             !matches!(error, Error::Unauthorized(_) | Error::Forbidden(_))
         };
         let overview = poller.retry(|| read(api), is_transient).await.map_err(|error| {
-            let activity = report::activity(&run);
+            let activity = run.activity();
             anyhow!("lost sight of the run at \"{activity}\" ({error:#}); check that machine, then run `skiff reboot --status`")
         })?;
 
@@ -121,7 +148,7 @@ async fn follow(api: &Api, mut run: Run, progress: ProgressArgs) -> anyhow::Resu
         }
 
         run = latest;
-        step.set_message(report::activity(&run));
+        step.set_message(run.activity());
     }
     Ok(run)
 }

@@ -37,32 +37,8 @@ pub fn plan(plan: &Plan) -> String {
     lines(text)
 }
 
-fn state(machine: &Machine) -> String {
-    let name = &machine.name;
-    match machine.step {
-        Step::Pending => format!("{name} waits for its turn"),
-        Step::Draining => format!("{name} is being drained"),
-        Step::Rebooting => format!("{name} is rebooting"),
-        Step::Settling => format!("{name} is back, and recovers"),
-        Step::Done if machine.was_cordoned => format!("{name} was rebooted, and stays cordoned as before"),
-        Step::Done => format!("{name} was rebooted"),
-        Step::Skipped => format!("{name} was not rebooted"),
-        Step::Abandoned => format!("{name} stays cordoned; when it is back, run `skiff uncordon {name}`"),
-        Step::Unknown => format!("{name} is at a step of a newer release"),
-    }
-}
-
 pub fn machine(machine: &Machine) -> String {
-    lines([state(machine)])
-}
-
-pub fn activity(run: &Run) -> String {
-    let subject = match run.machines.iter().find(|machine| machine.step.is_active()) {
-        Some(machine) => state(machine),
-        None if run.machines.iter().any(|machine| machine.step == Step::Pending) => "checking the cluster".into(),
-        None => "spreading the replicas".into(),
-    };
-    if run.waiting.is_empty() { subject } else { format!("{subject}: {}", run.waiting) }
+    lines([machine.state()])
 }
 
 /// Fails unless the run did all that the command requested.
@@ -75,19 +51,32 @@ pub fn outcome(run: &Run, is_cancelling: bool) -> anyhow::Result<String> {
         );
     }
 
-    let left: Vec<_> = run.machines.iter().filter(|machine| machine.step != Step::Done).map(state).collect();
+    let left: Vec<_> = run.machines.iter().filter(|machine| machine.step != Step::Done).map(Machine::state).collect();
     if is_cancelling {
         return Ok(lines(left.into_iter().chain(["the run is cancelled".into()])));
     }
 
-    let cause = if run.cancel.is_some() { "the run was cancelled" } else { "the maintenance window has closed" };
-    ensure!(left.is_empty(), "{cause}: {}", left.join("; "));
+    let cause = match run.cancel {
+        Some(_) => "the run was cancelled",
+        None if run.machines.iter().any(|machine| machine.skipped_because.is_some()) => "the run has skipped machines",
+        None => "the maintenance window has closed",
+    };
+    ensure!(left.is_empty(), "{cause}: {}", left.join("; ").one_line());
 
     let rebooted = format!("rebooted {}", count(run.machines.len(), "machine"));
     if let Some(reason) = &run.not_spread {
         bail!("{rebooted}, but the replicas are not spread, because {}; run `skiff rebalance`", reason.one_line());
     }
-    Ok(lines([rebooted]))
+    Ok(lines([rebooted].into_iter().chain(downtime(run))))
+}
+
+fn downtime(run: &Run) -> Option<String> {
+    let lists = [("down during the reboot", &run.interrupted), ("still down", &run.lost)];
+    let lists = lists.into_iter().filter(|(_, pods)| !pods.is_empty());
+
+    let parts: Vec<_> =
+        lists.map(|(label, pods)| format!("{label}: {}", Vec::from_iter(pods.clone()).join(", "))).collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 pub fn status(overview: &Overview) -> String {
@@ -99,11 +88,11 @@ pub fn status(overview: &Overview) -> String {
             Some(stop) => format!("has stopped, because {}: {}", stop.summary, stop.detail),
             None if run.is_over && run.cancel.is_some() => "was cancelled".into(),
             None if run.is_over => "is over".into(),
-            None => format!("is in progress: {}", activity(run)),
+            None => format!("is in progress: {}", run.activity()),
         };
 
         text.push(format!("The run that began at {:.0}{origin} {state_of_run}", run.started));
-        text.extend(run.machines.iter().map(|machine| format!("  {}", state(machine))));
+        text.extend(run.machines.iter().map(|machine| format!("  {}", machine.state())));
         text.extend(run.not_spread.iter().map(|reason| format!("The replicas were not spread, because {reason}")));
         text.extend(run.stop.iter().map(|_| "Next: `skiff reboot --resume` or `skiff reboot --cancel`".into()));
     } else {

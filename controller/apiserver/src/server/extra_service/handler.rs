@@ -91,6 +91,7 @@ impl ApiServer {
             account.hold(cost::DEFAULT).await?;
         }
 
+        request.extensions_mut().insert(user.clone());
         let response = service.handle(request, self.permission_check(user)).await;
         memory_budget::meter(response, account, connection).await
     }

@@ -35,7 +35,7 @@ pub trait ExtraService: Send + Sync {
     fn error_response(&self, status: &Status) -> Response;
 
     /// A streaming response counts against the memory budget. A handler that buffers more than 512 KiB for it must
-    /// declare that with [`crate::Account::hold`].
+    /// declare that with [`crate::Account::hold`]. The request's extensions have its [`crate::UserInfo`].
     fn handle(&self, request: Request<Body>, is_allowed: PermissionCheck) -> BoxFuture<'static, Response>;
 }
 

@@ -1,0 +1,28 @@
+//! The plan and the steps of a drain, a rebalance and an upgrade, without I/O or a clock.
+//!
+//! The leader runs them as stored operations. A client runs the same steps in memory if a server of the cluster has an
+//! earlier release.
+//!
+//! # Invariants
+//!
+//! - An effect may be lost or repeated, because a leader can fail between storing a step and acting on it. So a step
+//!   ends only when the view or a response shows its result.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+mod drain;
+mod procedure;
+mod rebalance;
+pub mod recovery;
+mod round;
+mod switch;
+mod upgrade;
+mod volumes;
+
+pub use drain::NodeDrain;
+pub use procedure::{Procedure, Proposal};
+pub use rebalance::Rebalancing;
+pub use round::{CallError, Effect, Failure, Refusal, Response, Results, Round, has_lasted};
+pub use switch::unreadiness;
+pub use upgrade::{Rollout, upgrade_order};
+pub use volumes::is_transient;

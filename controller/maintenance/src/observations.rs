@@ -1,0 +1,90 @@
+//! The facts that the view lacks, and which of the costly ones a decision needs.
+
+use jiff::Timestamp;
+use serde::Deserialize;
+use skiff_base::quorum::Voter;
+use skiff_health::Problem;
+use skiff_procedures::Results;
+use skiff_view::View;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// An agent's response to `GET /reboot`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Agent {
+    pub boot_id: String,
+    pub is_needed: bool,
+    /// Why the machine must never be rebooted through this node.
+    pub obstacle: Option<String>,
+    /// Why it must not be rebooted now, such as "apt is running".
+    pub busy: Option<String>,
+    /// The pods that are still on the node start there again.
+    #[serde(default)]
+    pub keeps_pods: bool,
+}
+
+/// The defaults object to nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Observations {
+    /// The name of the server that decides.
+    pub leader: String,
+    pub voters: Vec<Voter>,
+    pub learners: Vec<String>,
+    /// A server that would not continue a reboot as the leader.
+    pub older_server: Option<String>,
+    /// The response of each queried agent, or why there is none.
+    pub agents: BTreeMap<String, Result<Agent, String>>,
+    /// The machines that replicated storage cannot spare, each with the reason.
+    pub storage_objections: BTreeMap<String, String>,
+    /// Why replicated storage could not lose any one machine.
+    pub missing_copies: Option<String>,
+    /// The machines whose storage daemons are joining, leaving or being updated.
+    pub changing_storage: BTreeSet<String>,
+    /// A client renews the Lease of `skiff upgrade`.
+    pub is_upgrade_locked: bool,
+    pub problems: Vec<Problem>,
+    /// Those problems predate the report in [`Needs::report`].
+    pub awaits_report: bool,
+    /// The current or next opening of the maintenance window.
+    pub window: Option<Range<Timestamp>>,
+    /// By the operation's ID.
+    pub results: BTreeMap<u64, Results>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Needs {
+    pub agents: Vec<String>,
+    /// Which voters are up, and whether one is older.
+    pub servers: bool,
+    /// The objection of storage to the stop of this machine.
+    pub storage_objection: Option<String>,
+    pub missing_copies: bool,
+    /// Changes of storage, and the Lease of upgrades.
+    pub other_work: bool,
+    /// Problems that reflect a report which this node has sent after this time.
+    pub report: Option<(String, Timestamp)>,
+}
+
+#[derive(Clone, Copy)]
+pub struct World<'a> {
+    /// It must be at least as recent as the record, and as the last round's effects.
+    pub view: &'a View,
+    pub seen: &'a Observations,
+    pub now: Timestamp,
+}
+
+impl World<'_> {
+    pub(crate) fn voter(&self, name: &str) -> Option<&Voter> {
+        self.seen.voters.iter().find(|voter| voter.name == name)
+    }
+
+    pub(crate) fn node_names(&self) -> Vec<String> {
+        self.view.nodes.iter().map(|(key, _)| key.name.clone()).collect()
+    }
+
+    /// When the maintenance window opened, if it is open.
+    pub(crate) fn window_opened(&self) -> Option<Timestamp> {
+        self.seen.window.as_ref().filter(|window| window.contains(&self.now)).map(|window| window.start)
+    }
+}

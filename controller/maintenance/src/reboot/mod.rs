@@ -1,0 +1,9 @@
+//! Reboots machines one at a time, for `skiff reboot` and in the maintenance window.
+
+mod decide;
+pub(crate) mod plan;
+mod run;
+pub(crate) mod survey;
+mod turn;
+
+pub use run::Reboot;

@@ -1,0 +1,68 @@
+//! Requests to agents about reboots, and probes of the other servers.
+
+use crate::ServerState;
+use crate::messaging::{relay, tunnel};
+use anyhow::{Context as _, Result, ensure};
+use axum::body::{Body, to_bytes};
+use futures_util::{StreamExt as _, stream};
+use http::{Request, StatusCode};
+use skiff_maintenance::Agent;
+use skiff_routes::Route;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+
+pub const USER: &str = "system:skiff-reboot";
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
+const NODES_AT_ONCE: usize = 64;
+const RESPONSE_BYTES_MAX: usize = 4 << 10;
+
+async fn call(server: &ServerState, node: &str, request: Request<Body>) -> Result<bytes::Bytes> {
+    let exchange = async {
+        let (head, body) = tunnel::request(server, node, request).await?.into_parts();
+        let body = to_bytes(body, RESPONSE_BYTES_MAX).await?;
+
+        ensure!(head.status != StatusCode::NOT_FOUND, "its agent runs an older release; run `skiff upgrade`");
+        ensure!(head.status.is_success(), "{}", String::from_utf8_lossy(&body));
+        Ok(body)
+    };
+    timeout(NODE_TIMEOUT, exchange).await.ok().context("its agent does not respond")?
+}
+
+async fn agent(server: &ServerState, node: &str) -> Result<Agent> {
+    let body = call(server, node, Request::get("/reboot").body(Body::empty())?).await?;
+    Ok(skiff_json::from_slice(&body)?)
+}
+
+pub async fn agents(server: &ServerState, nodes: Vec<String>) -> BTreeMap<String, Result<Agent, String>> {
+    let queries = stream::iter(nodes).map(|node: String| async move {
+        let response = agent(server, &node).await.map_err(|error| format!("{error:#}"));
+        (node, response)
+    });
+    queries.buffer_unordered(NODES_AT_ONCE).collect().await
+}
+
+pub async fn request_reboot(server: &ServerState, node: &str, boot_id: &str) -> Result<()> {
+    call(server, node, Request::post(format!("/reboot/{boot_id}")).body(Body::empty())?).await.map(drop)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Probe {
+    Well,
+    Down,
+    /// It lacks the route, so it would not continue that work as the leader.
+    Older,
+}
+
+pub async fn probe<R>(server: &ServerState, name: &str, route: &Route<(), R>) -> Probe {
+    if name == server.options.name {
+        return Probe::Well;
+    }
+
+    match timeout(SERVER_TIMEOUT, relay::request(server, name, USER, route, &())).await {
+        Ok(Ok(response)) if response.status().is_success() => Probe::Well,
+        Ok(Ok(response)) if response.status() == StatusCode::NOT_FOUND => Probe::Older,
+        _ => Probe::Down,
+    }
+}

@@ -1,0 +1,26 @@
+//! Accepts and carries out drains, rebalances, reboots, removals and upgrades.
+//!
+//! The leader advances a record in the store, so an operation outlasts its command, the leader and the leader's machine.
+//! [`skiff_maintenance`] decides, and this module observes and acts.
+
+mod act;
+mod api;
+mod machines;
+mod observe;
+mod reboot_api;
+mod rights;
+mod task;
+mod upgrade;
+mod window;
+
+use crate::messaging::router::Router;
+
+pub(crate) use rights::may_follow;
+pub(crate) use task::run;
+pub use window::{InvalidWindow, Window};
+
+pub(crate) fn routes(router: &mut Router) {
+    api::routes(router);
+    reboot_api::routes(router);
+    upgrade::routes(router);
+}
