@@ -1,7 +1,7 @@
 //! Follows the pods and endpoints of one workload during one incident, and records the time of each step.
 
 use serde::Deserialize;
-use skiff_reconcile::NODE_LOST;
+use skiff_reconcile::{NODE_LOST, serving};
 use skiff_routes::timeline::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
 use skiff_view::{Change, Identity, Lease, Pod, Trouble, View};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -78,10 +78,10 @@ pub(crate) fn workload_of<'v>(view: &'v View, pod: &'v Identity) -> (&'v str, &'
 }
 
 /// The first step that a new pod has not completed.
-fn next_step(pod: &Pod) -> Step {
+fn next_step(view: &View, pod: &Pod) -> Step {
     match &pod.node {
         None => Step::Scheduling,
-        Some(_) if pod.is_ready() => Step::Endpoint,
+        Some(_) if pod.is_ready() && serving::missing_ports(view, pod).is_empty() => Step::Endpoint,
         Some(_) if &*pod.phase == "Running" => Step::Readiness,
         Some(_) => Step::Start,
     }
@@ -135,9 +135,9 @@ impl Tracker {
                 } else {
                     tracker.add_lost(pod, Step::Withdrawal, None);
                 }
-            } else if is_new && !pod.is_ready() {
+            } else if is_new && next_step(view, pod) != Step::Endpoint {
                 let pod_index = workload.pods.iter().position(|recorded| recorded.name == pod.identity.key.name);
-                let next = next_step(pod);
+                let next = next_step(view, pod);
                 let previous = pod_index.and_then(|index| workload.pods[index].phases.last());
                 let since_ms = previous.filter(|phase| phase.step as u8 + 1 == next as u8).map(|phase| phase.to_ms);
                 tracker.pods.insert(pod.identity.uid.clone(), Progress { next, since_ms, pod_index });
@@ -236,7 +236,7 @@ impl Tracker {
         }
 
         for steps in [Step::Creation, Step::Scheduling, Step::Start, Step::Readiness, Step::Endpoint].windows(2) {
-            if progress.next == steps[0] && steps[0] < next_step(pod) {
+            if progress.next == steps[0] && steps[0] < next_step(view, pod) {
                 progress.complete(workload, steps[1], now_ms);
             }
         }

@@ -161,9 +161,7 @@ impl Trial<'_> {
         };
 
         match create(true).await {
-            Err(failure) if failure.request().is_some_and(skiff_client::Error::is_forbidden) => {
-                Ok(create(false).await?)
-            }
+            Err(failure) if failure.is_forbidden() => Ok(create(false).await?),
             result => Ok(result?),
         }
     }
