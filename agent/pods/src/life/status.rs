@@ -68,6 +68,8 @@ pub fn status(
     let list = |containers: &[Container], is_init: bool| -> Vec<ContainerStatus> {
         let status_of = |container: &Container| {
             let container_observed = observed.containers.get(&container.name).unwrap_or(&not_observed);
+            let suspended = as_suspended(pod, observed, container_observed);
+            let container_observed = suspended.as_ref().unwrap_or(container_observed);
             let will_restart = |code: i32| {
                 restarts(spec, &container.name, code)
                     && !stays_exited(pod, &container.name, code, container_observed.restarts)
@@ -121,6 +123,19 @@ pub fn status(
     status.init_container_statuses = Some(init_containers).filter(|list| !list.is_empty());
     status.ephemeral_container_statuses = ephemeral_statuses(&id, spec, observed);
     status
+}
+
+/// A container that has stopped for a shutdown is waiting. The API would not let it run again after it has completed.
+fn as_suspended(pod: &Pod, observed: &ObservedPod, container: &ContainerObserved) -> Option<ContainerObserved> {
+    let exit = container.exit()?;
+    let will_resume =
+        observed.suspension.is_some() && observed.end.is_none() && pod.metadata.deletion_timestamp.is_none();
+
+    (will_resume && container.replaced).then(|| ContainerObserved {
+        stage: Stage::default(),
+        last: Some(exit.clone()),
+        ..container.clone()
+    })
 }
 
 /// Adds the allocated resources to a created container's status. A stopped container will start with them.

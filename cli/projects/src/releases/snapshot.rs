@@ -15,7 +15,8 @@ use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The annotations that the cluster or a later command adds.
-const STATE_ANNOTATIONS: [&str; 5] = [
+const STATE_ANNOTATIONS: [&str; 6] = [
+    skiff_types::kept_files::LEDGER,
     STOPPED,
     AWAIT_PORTS,
     PREVIOUS_NODES,
