@@ -16,6 +16,7 @@ from harness.bench import (
     network_of,
     resolve,
     service,
+    unprobed_pod,
     wait_until,
     web_pod,
     workload,
@@ -30,10 +31,7 @@ SPREAD = {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfia
 
 
 def slow_pod(prefer=None):
-    pod = web_pod(prefer)
-    command = pod["containers"][0]["command"]
-    command[2] = "sleep 2; " + command[2]
-    return pod
+    return unprobed_pod(3, prefer=prefer)
 
 
 def wait_for_site(bench, address, host="web"):
@@ -107,6 +105,11 @@ def test_requests_wait_for_a_rollout_but_not_for_a_service_without_pods(bench):
     with no_failed_request(bench, address) as bodies:
         cluster.kubectl("rollout", "restart", "deployment/web")
         wait_for_another_pod(bodies)
+
+    cluster.kubectl("patch", "deployment/web", "--patch", '{"spec": {"strategy": {"type": "RollingUpdate"}}}')
+    with no_failed_request(bench, address) as bodies:
+        cluster.kubectl("rollout", "restart", "deployment/web")
+        wait_for_another_pod(bodies)
     with no_failed_request(bench, address, "db"):
         cluster.kubectl("delete", "pod", "db-0")
         cluster.wait_for_pods(1, "db")
@@ -137,7 +140,7 @@ def test_no_read_fails_while_a_fenced_pod_moves(bench):
 def test_requests_wait_for_a_machine_that_reboots_under_pinned_pods(bench):
     cluster = InstalledCluster(bench, servers=1, agents=1)
     server, agent = cluster.machines
-    pinned = web_pod(nodeSelector={"kubernetes.io/hostname": agent.name})
+    pinned = unprobed_pod(3, nodeSelector={"kubernetes.io/hostname": agent.name})
     cluster.apply(
         workload("Deployment", "web", pinned),
         workload("StatefulSet", "db", pinned),

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from failover.test_virtual_ip import FLAGS, VIP, settled
-from harness.bench import GATEWAY, http_get, ingress, network_of, service, wait_until, web_pod, workload
+from harness.bench import GATEWAY, http_get, ingress, network_of, service, unprobed_pod, wait_until, workload
 from harness.installed_cluster import InstalledCluster
 from harness.installed_storage import InstalledStorageCluster
 from harness.storage import CEPH_IMAGE, Database
@@ -24,6 +24,7 @@ from harness.visitors import Visitors
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 ROUNDS = int(os.environ.get("SKIFF_ROUNDS", "3"))
+START_SECONDS = 5
 LEDGER_PORT = 7000
 # The ledger closes the connection once it has the number. BusyBox closes the proxy's after each script, but leaves the
 # header to the script. Without it, the proxy may send the next write on that connection.
@@ -53,13 +54,13 @@ def ledger(bench):
         server.shutdown()
 
 
-def slow_site(script=WRITE_SCRIPT, **spec):
-    """One replica that takes 2 s to start, and reports each write to the ledger. It finishes its requests on SIGTERM."""
-    pod = web_pod(**spec)
+def slow_site(script=WRITE_SCRIPT, start_seconds=START_SECONDS, **spec):
+    """One replica without a probe, which reports each write to the ledger. It finishes its requests on SIGTERM."""
+    pod = unprobed_pod(start_seconds, **spec)
     container = pod["containers"][0]
     container["env"].append({"name": "SCRIPT", "value": script.replace("$(", "$$(")})
     container["command"][2] = (
-        'sleep 2; mkdir /tmp/cgi-bin; echo "$SCRIPT" >/tmp/cgi-bin/write; chmod +x /tmp/cgi-bin/write; '
+        'mkdir /tmp/cgi-bin; echo "$SCRIPT" >/tmp/cgi-bin/write; chmod +x /tmp/cgi-bin/write; '
         + container["command"][2].replace("trap exit", "trap 'sleep 1; exit'")
     )
     del container["volumeMounts"], pod["volumes"]
@@ -113,8 +114,7 @@ def orders_site():
     container = {
         "name": "web",
         "image": CEPH_IMAGE,
-        "command": ["python3", "-c", source],
-        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
+        "command": ["sh", "-c", f'sleep {START_SECONDS}; exec python3 -c "$0"', source],
     }
     return workload("Deployment", "web", {"containers": [container]}), service("web", "10.43.0.80"), ingress("web")
 

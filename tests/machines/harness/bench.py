@@ -620,6 +620,20 @@ def web_pod(prefer=None, **spec):
     return {"containers": [container], "volumes": [{"name": "scratch", "emptyDir": {}}], **spec}
 
 
+def unprobed_pod(seconds, **spec):
+    """A `web_pod` like most applications: it has no probe, and listens only after this time."""
+    pod = web_pod(**spec)
+    container = pod["containers"][0]
+    container["command"][2] = container["command"][2].replace("httpd", f"sleep {seconds}; httpd")
+    del container["readinessProbe"]
+    return pod
+
+
+def listens(pod):
+    """Whether the node of a pod without a probe has reported a port."""
+    return conditions(pod).get("skiff.dev/Listening") == "True"
+
+
 def workload(kind, name, pod, annotations=None, **spec):
     """A Deployment, StatefulSet or DaemonSet whose pods have the label app=NAME."""
     template = {"metadata": {"labels": {"app": name}, "annotations": annotations or {}}, "spec": pod}

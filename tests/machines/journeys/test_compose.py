@@ -5,7 +5,6 @@ from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_o
 from harness.workstation import Laptop
 
 PORT = 8099
-HEALTHCHECK = {"test": "wget -qO- http://127.0.0.1:8080", "interval": "1s", "timeout": "10s", "retries": 60}
 
 
 def database():
@@ -15,8 +14,9 @@ def database():
 
 
 def site(greeting):
-    script = f"echo $$GREETING >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE} # web"
-    keys = {"ports": [f"{PORT}:8080"], "healthcheck": HEALTHCHECK, "depends_on": ["db"], "restart": "always"}
+    """It has no health check, and needs a moment to listen."""
+    script = f"sleep 1; echo $$GREETING >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE} # web"
+    keys = {"ports": [f"{PORT}:8080"], "depends_on": ["db"], "restart": "always"}
     return service(script, environment={"GREETING": greeting}, **keys, **{"x-skiff": {"host": "shop.example"}})
 
 
@@ -52,8 +52,10 @@ def test_a_project_keeps_its_data_and_untouched_services(bench):
     # An edit replaces only the edited service, which keeps its address.
     address = project.sh("db", "nslookup -type=a web. | grep -A1 ^Name").split()[-1]
     project.services["web"] = site("tuesday")
-    project("up")
-    wait_for_shop("tuesday")
+    with Traffic(bench.pid, page) as visitors:
+        project("up")
+        wait_for_shop("tuesday")
+    assert visitors.failures == []
     wait_until("db reaches web", lambda: project.sh("db", f"wget -qO- http://{address}:8080") == "tuesday")
     assert only_process("db") == first_database
     good_site = only_process("web")

@@ -1,9 +1,9 @@
-"""You can pull the plug on any machine: the database and kubectl come back by themselves, at the same address."""
+"""You can pull the plug on any machine: a database, a site and kubectl come back by themselves, at the same address."""
 
 import pytest
 
 from failover.test_virtual_ip import FLAGS, VIP, holders, settled
-from harness.bench import KUBECTL, wait_until
+from harness.bench import KUBECTL, Traffic, http_get, ingress, service, unprobed_pod, wait_until, workload
 from harness.commit_log import CommitLog
 from harness.storage import Database, StorageCluster
 
@@ -43,14 +43,23 @@ def test_a_database_and_its_address_survive_a_power_cut(bench):
     victim = gather_on_one_machine(cluster, database)
     assert wait_until("kubectl works through the virtual IP", database_node) == victim.name
 
-    with CommitLog(database, addresses=[VIP]) as log:
+    site = workload("Deployment", "web", unprobed_pod(2, prefer=victim.name))
+    cluster.apply(site, service("web", "10.43.0.80"), ingress("web"))
+    assert [pod["spec"]["nodeName"] for pod in cluster.wait_for_pods(1, "web").values()] == [victim.name]
+    # A request in flight on the holder of the virtual IP would die with it.
+    entry = next(machine for machine in cluster.machines if machine is not victim)
+    visitors = Traffic(bench.pid, lambda: http_get(entry.address, host="web", timeout=60))
+
+    with visitors, CommitLog(database, addresses=[VIP]) as log:
         wait_until("the database has commits to lose", lambda: len(log.commits) >= 10)
         before = log.wait_for_commit()
         cluster.power_off(victim)
 
         wait_until("one surviving machine has the virtual IP", lambda: len(holders(cluster)) == 1)
         log.wait_for_commit(other_than=before.server)
+        visitors.wait_for_successes()
 
+    assert visitors.failures == []
     log.check()
     database.check_integrity()
 

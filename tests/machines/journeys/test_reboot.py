@@ -4,7 +4,7 @@ import pytest
 
 from failover.test_unnoticed import check_writes, ledger, slow_site, visitors_of_site
 from failover.test_virtual_ip import FLAGS, VIP, settled
-from harness.bench import web_pod, workload
+from harness.bench import unprobed_pod, workload
 from harness.workstation import CreatedCluster, Laptop, boot_hosts
 
 
@@ -21,7 +21,7 @@ def test_every_machine_reboots_once_and_no_request_fails(bench):
     assert workstation.kubectl("get", "nodes").stdout.count(" Ready") == 3
 
     cluster = CreatedCluster(workstation, machines)
-    cluster.apply(workload("Deployment", "spread", web_pod(), replicas=3), *slow_site())
+    cluster.apply(workload("Deployment", "spread", unprobed_pod(0), replicas=3), *slow_site(start_seconds=2))
     cluster.wait_for_pods(4)
     settled(cluster)
 

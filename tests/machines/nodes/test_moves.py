@@ -5,17 +5,22 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, is_ready, service, wait_until, web_pod, workload
+from harness.bench import (
+    PATIENT_SECONDS,
+    Cluster,
+    Traffic,
+    http_get,
+    is_ready,
+    listens,
+    service,
+    unprobed_pod,
+    wait_until,
+    web_pod,
+    workload,
+)
 
 CLUSTER_IP = "10.43.0.80"
 MOVE = "skiff.dev/move"
-
-
-def slow_pod(seconds, **spec):
-    pod = web_pod(**spec)
-    command = pod["containers"][0]["command"]
-    command[2] = command[2].replace("httpd", f"sleep {seconds}; httpd")
-    return pod
 
 
 def nodes_of(cluster, app):
@@ -52,7 +57,7 @@ def quota(pods):
 
 def test_a_single_replica_serves_throughout_a_drain_and_a_shutdown(bench):
     cluster = Cluster(bench, agents=1)
-    deploy_on(cluster, "s1", workload("Deployment", "web", slow_pod(1)), service("web", CLUSTER_IP), quota("1"))
+    deploy_on(cluster, "s1", workload("Deployment", "web", unprobed_pod(1)), service("web", CLUSTER_IP), quota("1"))
 
     with visitors(cluster) as traffic:
         drain(cluster, "s1")
@@ -68,10 +73,11 @@ def test_a_single_replica_serves_throughout_a_drain_and_a_shutdown(bench):
 @pytest.mark.long
 def test_kubectl_drain_and_rebalance(bench):
     cluster = Cluster(bench, agents=1)
-    web = workload("Deployment", "web", slow_pod(3), replicas=2)
-    database = workload("StatefulSet", "db", slow_pod(3), replicas=2, podManagementPolicy="Parallel")
+    web = workload("Deployment", "web", unprobed_pod(3), replicas=2)
+    database = workload("StatefulSet", "db", unprobed_pod(3), replicas=2, podManagementPolicy="Parallel")
     deploy_on(cluster, "a1", web, database, service("web", CLUSTER_IP), service("db", "10.43.0.81"))
 
+    wait_until("all pods listen", lambda: all(map(listens, cluster.pods().values())))
     cluster.kubectl("cordon", "a1")
     cluster.kubectl("drain", "a1", "--delete-emptydir-data", "--dry-run=server")
     assert all(MOVE not in pod["metadata"].get("annotations", {}) for pod in cluster.pods().values())
@@ -127,7 +133,7 @@ def test_a_drain_names_what_does_not_serve(bench):
 @pytest.mark.long
 def test_a_shutdown_honours_a_long_grace_period_and_waits_for_no_spare_that_cannot_come(bench):
     cluster = Cluster(bench, servers=3, agents=0)
-    pod = slow_pod(3, terminationGracePeriodSeconds=90)
+    pod = unprobed_pod(3, terminationGracePeriodSeconds=90)
     container = pod["containers"][0]
     pod["volumes"].append({"name": "host", "hostPath": {"path": "/var/lib/marks", "type": "DirectoryOrCreate"}})
     container["volumeMounts"].append({"name": "host", "mountPath": "/marks"})
