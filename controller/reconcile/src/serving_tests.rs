@@ -73,7 +73,8 @@ fn set(version: &str) -> Value {
 }
 
 fn replica(original: Value, spare: Value) -> World {
-    let nodes = ["original", "spare", "third"].map(|name| object("v1", "Node", name, json!({})));
+    let nodes = ["original", "spare", "third"]
+        .map(|name| object("v1", "Node", name, json!({"metadata": {"uid": format!("node-{name}")}})));
     World::of([set("v1"), service(), original, spare].into_iter().chain(nodes))
 }
 
@@ -201,8 +202,12 @@ fn a_compose_rollout_passes_the_ports_to_the_new_version() {
         ("the old pod restarts", vec![recorded("v1", "80/TCP"), pod("old", "")], "ReplicaSet v2 80/TCP"),
         ("it has a probe", vec![set("v1"), pod("old", UNKNOWN)], "ReplicaSet v2 none"),
         ("it listened late", vec![recorded("v1", "80/TCP"), set("v2")], "ReplicaSet v2 80/TCP"),
-        ("a stale status", vec![recorded("v1", "80/TCP"), recorded("v2", "80/TCP"), silent], "Deployment v2 none"),
-        ("back to a worker", vec![recorded("v1", "80/TCP"), recorded("v2", "")], "ReplicaSet v2 "),
+        (
+            "a stale status",
+            vec![recorded("v1", "80/TCP"), recorded("v2", "80/TCP"), silent.clone()],
+            "Deployment v2 none",
+        ),
+        ("back to a worker", vec![recorded("v1", "80/TCP"), recorded("v2", ""), silent], "ReplicaSet v2 "),
         (
             "its ports are withdrawn",
             vec![recorded("v1", "80/TCP"), annotated(deployment(), AWAIT_PORTS, "false")],

@@ -12,11 +12,13 @@ pub const SILENCE_REPORTED_WITHIN: Duration = Duration::from_secs(10);
 pub const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(1);
 /// Requests share the result of a probe for this long.
 const PROBE_LIFETIME: Duration = Duration::from_millis(500);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub struct Reachability {
     /// The first of the connection failures in a row, and the kind of the latest.
     failing: Mutex<Option<(Instant, ErrorKind)>>,
+    tried_at: Mutex<Option<Instant>>,
     accepted_at: Mutex<Option<Instant>>,
     recovered_at: Mutex<Option<Instant>>,
     probed: tokio::sync::Mutex<Option<(Instant, bool)>>,
@@ -46,6 +48,17 @@ impl Reachability {
     pub fn only_refuses_since(&self, since: Instant) -> bool {
         let refuses = self.failing.lock().is_some_and(|(_, kind)| kind == ErrorKind::ConnectionRefused);
         refuses && self.accepted_at.lock().is_none_or(|accepted_at| accepted_at < since)
+    }
+
+    /// Whether a held request may try a pod that refuses connections. They take turns, since each attempt costs the
+    /// CPU time that the pod needs to start.
+    pub fn take_attempt(&self, now: Instant) -> bool {
+        let mut tried_at = self.tried_at.lock();
+        let is_due = tried_at.is_none_or(|at| now.duration_since(at) >= ATTEMPT_INTERVAL);
+        if is_due {
+            *tried_at = Some(now);
+        }
+        is_due
     }
 
     /// When the pod last accepted a connection after a failure.

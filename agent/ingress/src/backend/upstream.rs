@@ -141,6 +141,15 @@ impl<'a> Attempts<'a> {
                 continue;
             };
 
+            if history.has_waited
+                && let Some(deadline) = self.starts_until(&pod)
+                && !pod.reachability.take_attempt(Instant::now())
+            {
+                history.note_starting(&pod, deadline);
+                history.failure.get_or_insert_with(|| bad_gateway("the pod does not listen yet"));
+                continue;
+            }
+
             // A request that cannot be repeated would be lost with a pod that exits as soon as it is told to.
             let may_exit = backend.outage.as_ref().is_some_and(|outage| outage.is_replacing && outage.is_terminating);
             if may_exit && self.repeat != Repeat::Always && history.hold.is_none() && self.admit(history, bytes) {
@@ -298,10 +307,13 @@ impl<'a> Attempts<'a> {
 
     /// If the error only shows that a new pod does not listen yet: the time until which that is expected.
     pub fn start_deadline(&self, pod: &PodEndpoint, error: &SendError) -> Option<Instant> {
+        if matches!(error, SendError::NotSent { .. }) { self.starts_until(pod) } else { None }
+    }
+
+    fn starts_until(&self, pod: &PodEndpoint) -> Option<Instant> {
         let arrival = self.tables.borrow().arrival(self.upstream.service, pod.address)?;
         let deadline = arrival + self.upstream.hold_timeout;
-        let is_refused = matches!(error, SendError::NotSent { .. }) && pod.reachability.only_refuses_since(arrival);
-        (is_refused && Instant::now() < deadline).then_some(deadline)
+        (pod.reachability.only_refuses_since(arrival) && Instant::now() < deadline).then_some(deadline)
     }
 
     /// Records a failure. The error is the response if it is final.
@@ -334,13 +346,11 @@ impl<'a> Attempts<'a> {
         let may_repeat = self.repeat != Repeat::Never;
 
         let (is_allowed, is_excusable) = match error {
-            SendError::NotSent { .. } if start_deadline.is_some() => {
-                history.starting.push(pod.address);
-                history.news_due = history.news_due.max(start_deadline);
-                return after_error && pods_max > 1;
-            }
             SendError::NotSent { .. } => {
-                history.note_unreached(pod);
+                match start_deadline {
+                    Some(deadline) => history.note_starting(pod, deadline),
+                    None => history.note_unreached(pod),
+                }
                 return after_error && pods_max > 1;
             }
             SendError::NodeLost if survives_node_loss => {
@@ -373,6 +383,11 @@ impl History<'_> {
         let due =
             pod.reachability.news_due().or_else(|| pod.reachability.recovered_at().map(|at| at + EXIT_REPORTED_WITHIN));
         self.news_due = self.news_due.max(due);
+    }
+
+    fn note_starting(&mut self, pod: &PodEndpoint, deadline: Instant) {
+        self.starting.push(pod.address);
+        self.news_due = self.news_due.max(Some(deadline));
     }
 
     fn set_outcome(&mut self, outcome: HoldOutcome) {
