@@ -50,6 +50,8 @@ struct Leaving<'a> {
     in_turn: Vec<&'a PodCost>,
     unready: Vec<&'a PodCost>,
     for_good: Vec<&'a PodCost>,
+    /// A budget holds back a pod that will need capacity.
+    is_incomplete: bool,
 }
 
 impl Drain {
@@ -92,7 +94,8 @@ impl Drain {
         if may_go {
             leaving.unready.iter().for_each(|pod| self.leave(view, &[pod], &mut step, now));
         }
-        if may_go && leaving.with_spare.is_empty() && leaving.unready.is_empty() && step.blocked.is_empty() {
+        may_go &= leaving.with_spare.is_empty() && leaving.unready.is_empty() && !leaving.is_incomplete;
+        if may_go && step.blocked.is_empty() {
             leaving.for_good.iter().for_each(|pod| self.leave(view, &[pod], &mut step, now));
         }
 
@@ -122,6 +125,7 @@ impl Drain {
             return;
         }
         if let Some(hold) = cost.budget_hold() {
+            leaving.is_incomplete |= matches!(cost.fate, Fate::Replaced { .. } | Fate::Restarted { .. });
             return step.wait(pod, hold.predicate());
         }
 

@@ -5,7 +5,7 @@ use crate::fate::{Data, Fate, Interruption, PodCost, is_healthy};
 use crate::question::Disruption;
 use crate::step::Note;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The default accepts no cost at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -65,21 +65,25 @@ pub struct Promises {
     pub limits: Limits,
     /// By [`PodCost::workload`]. The plan promised to leave all others uninterrupted.
     announced: BTreeMap<String, Announced>,
+    /// The workloads whose loss of `emptyDir` or ephemeral volumes it announced.
+    pub scratch_losses: BTreeSet<String>,
 }
 
 impl Promises {
     pub fn new<'a>(limits: Limits, costs: impl IntoIterator<Item = &'a Cost>) -> Promises {
         let mut announced = BTreeMap::<String, Announced>::new();
+        let mut scratch_losses = BTreeSet::new();
 
         for cost in costs.into_iter().flat_map(|cost| &cost.pods) {
             let worst = announced.entry(cost.workload.clone()).or_default();
             let interruption = if cost.may_stop_first { Interruption::Restart } else { cost.fate.interruption() };
             worst.interruption = worst.interruption.max(interruption);
             worst.is_loss |= cost.is_loss();
+            scratch_losses.extend(cost.data.contains(&Data::Scratch).then(|| cost.workload.clone()));
         }
 
         announced.retain(|_, worst| *worst != Announced::default());
-        Promises { limits, announced }
+        Promises { limits, announced, scratch_losses }
     }
 
     pub(crate) fn announces_interruption(&self, cost: &PodCost) -> bool {

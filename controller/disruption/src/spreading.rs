@@ -1,7 +1,7 @@
 //! Plans the moves that spread replicas over the nodes and relieve full nodes.
 
 use crate::estimate::cost;
-use crate::fate::{Fate, Interruption};
+use crate::fate::{Data, Fate, Interruption};
 use crate::question::{Disruption, Question};
 use crate::route::{Route, route};
 use crate::sandbox::Sandbox;
@@ -32,6 +32,8 @@ pub struct PlannedMove {
     /// The load of each of the two nodes with the pod, in thousandths.
     pub loads: (i64, i64),
     pub interruption: Interruption,
+    /// The pod's workload, if the move discards its `emptyDir` or ephemeral volumes.
+    pub scratch_loss: Option<String>,
     /// What the move costs, as sentences.
     pub remarks: Vec<String>,
 }
@@ -157,6 +159,7 @@ impl Planner {
             to,
             loads: (here.load, there.load),
             interruption: cost.fate.interruption(),
+            scratch_loss: cost.data.contains(&Data::Scratch).then_some(cost.workload),
             remarks,
         });
     }

@@ -5,11 +5,12 @@ use super::turn::Turn;
 use crate::observations::{Needs, World};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_disruption::{Goal, Limits, Promises, plan_rebalance};
+use skiff_disruption::{Goal, Limits, PlannedMove, Promises, plan_rebalance};
 use skiff_health::planned::Planned;
 use skiff_procedures::{Rebalancing, Refusal, Round, has_lasted};
 use skiff_routes::operations::State;
 use skiff_routes::reboot::{Plan, Run, Selection, Step};
+use skiff_view::View;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,7 +48,8 @@ impl Reboot {
             return None;
         }
 
-        let Forecast { plan, promises, .. } = plan::forecast(&self.run, self.limits(), world);
+        let Forecast { plan, mut promises, .. } = plan::forecast(&self.run, self.limits(), world);
+        promises.scratch_losses.extend(self.promises.take().unwrap_or_default().scratch_losses);
         self.promises = Some(promises);
         (!plan.machines.is_empty()).then_some(plan)
     }
@@ -105,8 +107,9 @@ impl Reboot {
         let mut state = State::Done;
         if run.cancel.is_none() && run.machines.iter().any(|machine| machine.step == Step::Done) {
             let Round { view, now, .. } = *round;
-            let spreading =
-                self.spreading.get_or_insert_with(|| Rebalancing::new(plan_rebalance(view, Goal::Spread, now), now));
+            let spreading = self
+                .spreading
+                .get_or_insert_with(|| Rebalancing::new(spreading_moves(view, self.promises.as_ref(), now), now));
 
             state = spreading.step(run.timeout_seconds, round);
             if matches!(state, State::Failed(_)) {
@@ -125,4 +128,13 @@ impl Reboot {
             }
         }
     }
+}
+
+/// The pods of other machines are not in the plan, so they move only if that loses nothing.
+fn spreading_moves(view: &View, promises: Option<&Promises>, now: Timestamp) -> Vec<PlannedMove> {
+    let mut moves = plan_rebalance(view, Goal::Spread, now);
+    if let Some(Promises { scratch_losses, .. }) = promises {
+        moves.retain(|planned| planned.scratch_loss.as_ref().is_none_or(|workload| scratch_losses.contains(workload)));
+    }
+    moves
 }

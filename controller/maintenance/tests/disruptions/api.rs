@@ -7,6 +7,7 @@ use skiff_json::{Value, json};
 use skiff_objects::api_version::split_api_version;
 use skiff_reconcile::Action;
 use skiff_types::meta::{self, format_time};
+use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 
@@ -135,6 +136,10 @@ impl Api {
         if let Some(allowed) = allowed {
             let patch = json!({"status": {"disruptionsAllowed": allowed - 1}});
             self.patch(&Resource::new("policy", "v1", "poddisruptionbudgets"), &key, &patch);
+        }
+        if pod.moving.is_none() && pod.is_ready() {
+            let request = Move::new(Cause::Drain, Stage::Released, self.now()).annotation();
+            self.patch(&core("pods"), &pod.identity.key, &json!({"metadata": {"annotations": {MOVE: request}}}));
         }
         self.delete_pod(&pod.identity.key, &pod.identity.uid);
         true

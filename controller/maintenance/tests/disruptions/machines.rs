@@ -140,6 +140,8 @@ impl Machines {
         let next = match state {
             _ if pod.is_deleting() => State::Stopping,
             _ if is_down => State::AwaitsMachine,
+            // It inherits the files of a pod that has ended.
+            None if app.data == Data::Files && pod.spare_for.is_none() && self.has_process(app) => return,
             None | Some(State::Blocked | State::AwaitsMachine) => {
                 let secret = api.view.secrets.get(&Key::new(NAMESPACE, &app.name));
                 let can_start = secret.is_some_and(|secret| secret.keys.contains("k")) && self.pull(api, app, node);
@@ -161,6 +163,10 @@ impl Machines {
         let process = Process { app: app.name.clone(), node: node.into(), state: next, since: api.second };
         self.processes.insert(uid.clone(), process);
         api.patch(&core("pods"), key, &json!({"status": self.status(app, next, api.second)}));
+    }
+
+    fn has_process(&self, app: &App) -> bool {
+        self.processes.values().any(|process| process.app == app.name)
     }
 
     fn status(&self, app: &App, state: State, second: i64) -> Value {

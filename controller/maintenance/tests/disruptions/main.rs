@@ -41,7 +41,7 @@ fn operations_cost_what_their_plans_name() {
     }
 
     // Operations that always refused would interrupt nothing either.
-    let outcomes = check(0..100);
+    let outcomes = check(0..std::env::var("SKIFF_SIM_SEEDS").map_or(100, |count| count.parse().unwrap()));
     for operation in ["Drain", "Rebalance", "Reboot", "Window", "Removal", "Upgrade"] {
         assert!(outcomes.contains_key(&format!("{operation} completed")), "no {operation} completed");
     }
