@@ -64,7 +64,7 @@ impl Obstacle {
     }
 
     /// Whether even the existing pod would not start again on its own node.
-    pub(crate) fn prevents_restart(&self) -> bool {
+    pub fn prevents_restart(&self) -> bool {
         matches!(self, Obstacle::Missing(need) if need.kind.is_namespaced())
     }
 }

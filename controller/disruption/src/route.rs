@@ -125,6 +125,7 @@ fn in_loss(view: &View, pod: &Pod, unstartable: Option<Obstacle>) -> Route {
     let silent = view.nodes.values().filter(|node| suspicion::is_silent(node) || is_unreachable(node)).count();
 
     let obstacle = match policy(view, Failover::Wait, pod) {
+        _ if unstartable.as_ref().is_some_and(Obstacle::prevents_restart) => unstartable,
         Policy::Spare if !is_fenced && names_node(view, pod) => Some(Obstacle::Policy(Wait::Stays)),
         Policy::Fence if !is_fenced => Some(Obstacle::UnconfirmedLease),
         Policy::Wait(wait) if !is_fenced => Some(Obstacle::Policy(wait)),

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from harness.bench import BINARY, Cluster, is_ready, wait_until, web_pod, workload
+from harness.bench import BINARY, GATEWAY, Cluster, is_ready, wait_until, web_pod, workload
 
 VOLUMES = "/var/lib/skiff/agent/volumes"
 # Everything that tar can show of a tree, except the access and change times.
@@ -241,3 +241,27 @@ def test_the_trash_gives_way_oldest_first_and_expires(cluster):
     a1.stop()
     a1.start(*arguments)
     cluster.wait_for_agent(a1)
+
+
+@pytest.mark.long
+def test_a_volume_stays_if_its_pod_could_not_start_again(cluster):
+    s1 = cluster["s1"]
+    # Nothing serves this registry, so only a1 has the image once the cluster has dropped it.
+    image = f"{GATEWAY}:5000/rare:1"
+    s1.skiff("image", "import", cluster.bench.image(image, Cmd=["rare"]))
+    cluster.kubectl("create", "secret", "generic", "login", "--from-literal=password=1")
+    pod = pod_with("db")
+    reference = {"secretKeyRef": {"name": "login", "key": "password"}}
+    pod["containers"][0].update(image=image, env=[{"name": "PASSWORD", "valueFrom": reference}])
+    cluster.apply(claim("db"), workload("StatefulSet", "db", pod))
+    uid = running_on(cluster, "db", "a1")
+
+    s1.skiff("image", "rm", image)
+    assert "node s1 cannot get its image" in rejected(cluster, "volume", "move", "db", "--to", "s1")
+    wait_until("the pod that pulled is gone", lambda: list(cluster.pods()) == ["db-0"])
+
+    cluster.patch("/api/v1/namespaces/default/secrets/login", {"data": {"password": None}})
+    for command in ("volume", "move", "db", "--to", "s1"), ("drain", "a1", "--move-volumes"):
+        assert "the key password of the Secret login" in rejected(cluster, *command, "--dry-run")
+    assert "the Secret login" in s1.skiff("drill", "node", "a1", "--dry-run").stdout
+    assert running_on(cluster, "db", "a1") == uid

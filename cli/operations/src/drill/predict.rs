@@ -29,6 +29,11 @@ pub enum PodOutcome {
 pub struct DownReason(pub(super) Obstacle);
 
 impl DownReason {
+    /// Whether the pod would not start even when its node has booted again.
+    pub fn outlasts_node(&self) -> bool {
+        self.0.prevents_restart()
+    }
+
     pub(super) fn cause(&self) -> String {
         match &self.0 {
             Obstacle::NoRoom(message) => format!("no other node takes it: {message}"),

@@ -118,13 +118,18 @@ pub fn needs_pull(node: &Node, container: &Container) -> bool {
 
 /// Whether the node's status lists the image.
 pub fn has_image(node: &Node, image: &str) -> bool {
-    fn short(image: &str) -> &str {
-        image.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
-    }
-
     let wanted = short(image);
     let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
     images.flat_map(|image| image.names.iter().flatten()).any(|name| short(name) == wanted)
+}
+
+/// An image's name without its defaults, and its digest. With a digest, the tag does not count.
+fn short(image: &str) -> (&str, &str) {
+    let image = image.trim_start_matches("docker.io/").trim_start_matches("library/");
+    let Some((name, digest)) = image.split_once('@') else { return (image.trim_end_matches(":latest"), "") };
+
+    let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    (tagged.map_or(name, |(repository, _)| repository), digest)
 }
 
 /// A quota may require requests and limits, and zero fits into a full one.
@@ -159,4 +164,21 @@ pub fn manifest(namespace: &str, spec: &PodSpec, node: &str, containers: &[&Cont
 
     let metadata = json!({"generateName": NAME_PREFIX, "namespace": namespace});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": value(&spec)})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::short;
+
+    #[test]
+    fn a_node_lists_an_image_under_its_full_name() {
+        for (wanted, listed, is_same) in [
+            ("web", "docker.io/library/web:latest", true),
+            ("web:1@sha256:a", "docker.io/library/web@sha256:a", true),
+            ("web:1@sha256:a", "docker.io/library/web:1", false),
+            ("host:5000/web@sha256:a", "host:5000/other@sha256:a", false),
+        ] {
+            assert_eq!(short(wanted) == short(listed), is_same, "{wanted} and {listed}");
+        }
+    }
 }

@@ -64,6 +64,7 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
     let cells = |(index, row): (usize, &Row)| {
         let (recovery, location) = match &row.outcome {
             PodOutcome::Moves(new_node, seconds) => (format!("after {seconds} s"), format!("on {new_node}")),
+            PodOutcome::Down(reason) if reason.outlasts_node() => ("never".into(), reason.to_string()),
             PodOutcome::Down(reason) => (format!("with {node}"), reason.to_string()),
         };
         let recovery_time = measured.map(|durations| match (&row.outcome, durations[index]) {
