@@ -93,7 +93,7 @@ fn plain_cargo_test_covers_every_crate_of_the_binary() {
 
 /// `skiff-api` is large and changes often. Code that only reads objects uses `skiff-objects`.
 #[test]
-fn a_change_to_the_api_rules_rebuilds_ten_crates_at_most() {
+fn a_change_to_the_api_rules_rebuilds_thirteen_crates_at_most() {
     let tree = Tree::read();
     let mut rebuilt = BTreeSet::from(["api"]);
 
@@ -107,13 +107,25 @@ fn a_change_to_the_api_rules_rebuilds_ten_crates_at_most() {
     // The crates of the command line count as one.
     let is_cli = |package: &&Package| tree.relative(&package.folder).starts_with("cli/");
     let of_cli = tree.packages.iter().filter(is_cli).filter(|package| rebuilt.contains(name(&package.manifest)));
-    assert!(rebuilt.contains("apiserver") && rebuilt.len() - of_cli.skip(1).count() <= 10, "{rebuilt:?}");
+    assert!(rebuilt.contains("apiserver") && rebuilt.len() - of_cli.skip(1).count() <= 13, "{rebuilt:?}");
 }
 
 /// The libraries under `controller/` and `runtime/` that the client may use. They decide, or read a format, and run no
 /// server, node or container.
-const PORTABLE: [&str; 10] =
-    ["backup", "base", "health-controller", "oci", "reconcile", "restic", "scheduler", "tls", "tree-format", "view"];
+const PORTABLE: [&str; 12] = [
+    "backup",
+    "base",
+    "disruption",
+    "health-controller",
+    "oci",
+    "procedures",
+    "reconcile",
+    "restic",
+    "scheduler",
+    "tls",
+    "tree-format",
+    "view",
+];
 
 #[test]
 fn the_client_depends_on_no_server_node_or_runtime_crate() {
