@@ -29,7 +29,8 @@ impl std::fmt::Display for Note {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Step {
     /// The pods to ask to move, each with its merge patch. Send it only if a dry run of the pod's eviction succeeds,
-    /// because a controller deletes the pod once its spare serves. For a leader that ignores the request, evict instead.
+    /// because a controller deletes the pod once its spare serves. For a leader that ignores the request, evict
+    /// instead.
     pub ask: Vec<(Arc<Pod>, Value)>,
     pub evict: Vec<Arc<Pod>>,
     /// It includes the pods in `ask` and `evict`.

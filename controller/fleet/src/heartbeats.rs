@@ -275,7 +275,8 @@ impl Heartbeats {
         now.duration_since(since).saturating_sub(grace)
     }
 
-    /// The silence of a node whose agent has announced its stop. Its machine may be down before [`Self::absence`] grows.
+    /// The silence of a node whose agent has announced its stop. Its machine may be down before [`Self::absence`]
+    /// grows.
     pub fn stopped_for(&self, name: &str, now: Instant) -> Duration {
         let nodes = self.nodes();
         let stopped = nodes.get(name).filter(|node| node.stopping);

@@ -1,7 +1,7 @@
 //! Decides which maintenance may start, and its next step. It has no I/O and no clock.
 //!
-//! All of it is in one [`Record`]. Any server adds to that with [`submit`], [`submit_reboot`] or [`claim`]. A new leader
-//! calls [`Record::take_over`], and then repeats these steps:
+//! All of it is in one [`Record`]. Any server adds to that with [`submit`], [`submit_reboot`] or [`claim`]. A new
+//! leader calls [`Record::take_over`], and then repeats these steps:
 //!
 //! 1. It collects the [`Observations`] that [`needs`] lists. More of them do no harm.
 //! 2. It calls [`advance`], and stores the next record unless another server has changed the last one.

@@ -178,7 +178,8 @@ impl Record {
         id
     }
 
-    /// Gives every step its full time again, because the last leader had another clock, and may have been away for long.
+    /// Gives every step its full time again, because the last leader had another clock, and may have been away for
+    /// long.
     pub fn take_over(&mut self, now: Timestamp) {
         self.unattended.query_at_once();
 
@@ -197,7 +198,8 @@ impl Record {
         }
     }
 
-    /// An operation in a backup may have been cancelled since, and a cluster that is being repaired needs no maintenance.
+    /// An operation in a backup may have been cancelled since, and a cluster that is being repaired needs no
+    /// maintenance.
     pub fn stop_after_restore(&mut self, now: Timestamp) {
         const CAUSE: &str = "the cluster was restored or recovered";
 

@@ -1,7 +1,7 @@
 //! Finds work on this machine that a reboot must not interrupt: a package manager, or a shutdown inhibitor.
 //!
-//! It takes no lock, because a package manager that started at that moment would fail. Whatever cannot be read counts as
-//! absent, as most of these files are on any one distribution.
+//! It takes no lock, because a package manager that started at that moment would fail. Whatever cannot be read counts
+//! as absent, as most of these files are on any one distribution.
 
 use nix::sys::stat::{major, minor};
 use std::fs::{self, Metadata};

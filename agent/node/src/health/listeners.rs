@@ -1,5 +1,5 @@
-//! Measures on which ports pods listen. It finds the Ready pods that do not listen on a port to which a site sends their
-//! traffic, and [reports](super::port_reports) the ports of pods without a probe for their status.
+//! Measures on which ports pods listen. It finds the Ready pods that do not listen on a port to which a site sends
+//! their traffic, and [reports](super::port_reports) the ports of pods without a probe for their status.
 //!
 //! It lists the pod's sockets, because a test connection would fill the logs of many programs, and some block the
 //! address that makes it. Each pod costs a thread, so a round checks only a few.

@@ -1,6 +1,6 @@
 //! Graceful node shutdown: terminates regular pods first, then the critical pods that they may depend on, and last the
-//! static pods, which serve the replicated volumes of both. A pod that [waits](waits_for_machine) stops too, but does not
-//! fail, and the next agent starts it again.
+//! static pods, which serve the replicated volumes of both. A pod that [waits](waits_for_machine) stops too, but does
+//! not fail, and the next agent starts it again.
 //!
 //! Source: Kubernetes documentation, "Node Shutdowns".
 

@@ -21,8 +21,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 const UNTOUCHED_MAX: Duration = Duration::from_secs(600);
 
-/// An older server rejects an unknown path with 403 unless the user is an administrator. A user who really lacks a right
-/// learns which one from the client's own requests.
+/// An older server rejects an unknown path with 403 unless the user is an administrator. A user who really lacks a
+/// right learns which one from the client's own requests.
 fn is_unsupported(error: &Error) -> bool {
     matches!(error, Error::NotFound(_) | Error::MethodNotAllowed(_) | Error::Forbidden(_))
 }
@@ -104,7 +104,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Prints `preface` and the plan of a drain, a rebalance or a removal, and sees that through until the pods have moved.
+    /// Prints `preface` and the plan of a drain, a rebalance or a removal, and sees that through until the pods have
+    /// moved.
     pub async fn move_pods(&self, request: &Request, dry_run: bool, preface: &str) -> anyhow::Result<()> {
         let Some(plan) = self.submit(request, dry_run).await? else {
             return local::move_pods(self.api, request, dry_run, preface, self.progress).await;

@@ -1,7 +1,7 @@
 //! Decides whose files each new pod of a Compose service continues with, and which copies that takes.
 //!
-//! A spare gets a copy of its running original. Any other pod inherits the layer of a pod that has ended. A layer leaves
-//! the ledger as soon as its replica continues without it, so a stale copy never returns.
+//! A spare gets a copy of its running original. Any other pod inherits the layer of a pod that has ended. A layer
+//! leaves the ledger as soon as its replica continues without it, so a stale copy never returns.
 
 use super::departure::{destinations, may_run_twice};
 use super::{files, request};

@@ -1,7 +1,7 @@
 //! Accepts and carries out drains, rebalances, reboots, removals and upgrades.
 //!
-//! The leader advances a record in the store, so an operation outlasts its command, the leader and the leader's machine.
-//! [`skiff_maintenance`] decides, and this module observes and acts.
+//! The leader advances a record in the store, so an operation outlasts its command, the leader and the leader's
+//! machine. [`skiff_maintenance`] decides, and this module observes and acts.
 
 mod act;
 mod api;

@@ -1,4 +1,5 @@
-//! The leader's task that stores the [ledger](skiff_reconcile::moves::ledger) of each Compose service, and runs its jobs.
+//! The leader's task that stores the [ledger](skiff_reconcile::moves::ledger) of each Compose service, and runs its
+//! jobs.
 //!
 //! Each service has a worker of its own, because a tenant decides how long its writes and copies take.
 
