@@ -38,7 +38,8 @@ def layers(machine):
 def test_a_drain_carries_every_file_and_fails_no_request(bench):
     cluster = Cluster(bench, agents=1)
     laptop, project = deploy(cluster, "a1", notes=NOTES, site=compose_service("site.test", "/var/log/rows"))
-    project.sh("notes", "rm /bin/yes; rmdir /tmp; mkdir -m 700 /tmp")
+    # A whiteout, and an opaque directory.
+    project.sh("notes", "rmdir /tmp; cp -a /bin /new; rm -r /new/yes /bin; /new/mv /new /bin")
     project.sh("site", "mkdir /var/cache; echo warm >/var/cache/page")
 
     with Writer(cluster, "notes.test") as notes, Writer(cluster, "site.test") as site:
@@ -51,7 +52,7 @@ def test_a_drain_carries_every_file_and_fails_no_request(bench):
 
     assert project.nodes() == ["s1", "s1"]
     assert (notes.failures, site.failures, notes.lost_rows()) == ([], [], set())
-    assert project.sh("notes", "test ! -e /bin/yes; stat -c %a /tmp") == "700"
+    assert project.sh("notes", "ls -d /bin/sh /bin/yes /tmp || true") == "/bin/sh"
     assert project.sh("site", "cat /var/cache/page") == "warm"
     wait_until("the old node has deleted its copies", lambda: not layers(cluster["a1"]))
 

@@ -66,7 +66,10 @@ pub fn statics(node: &Node) -> anyhow::Result<()> {
 
 /// The critical static pod is still running.
 pub fn shutdown(node: &Node) -> anyhow::Result<()> {
-    node.create(&graceful_pod(node, "ordinary", "o"))?;
+    // Without the annotation, its hostPath would make it wait for the machine.
+    let mut ordinary = graceful_pod(node, "ordinary", "o");
+    ordinary["metadata"]["annotations"] = json!({"skiff.dev/failover": "spare"});
+    node.create(&ordinary)?;
     node.wrote("life", "+1-1+2+o")?;
     node.local.run(&["node-shutdown", "--data-dir", &node.data()?.to_string_lossy()])?;
     ensure!(node.read("out/life") == "+1-1+2+o-o-2", "not in order: {}", node.read("out/life"));
