@@ -22,7 +22,7 @@ from nodes.disruption_cases import CASES_PER_CLUSTER, RARE_IMAGE, SLOT, generate
 FIRST, LAST = map(int, os.environ.get("SKIFF_DISRUPTION_SEEDS", "0-29").split("-"))
 BATCHES = [list(seeds) for _, seeds in itertools.groupby(range(FIRST, LAST + 1), lambda n: n // CASES_PER_CLUSTER)]
 
-INTERRUPTION = re.compile("interrupted|is down until|stays down|is lost|ended for good")
+INTERRUPTION = re.compile("interrupted|is down |stays down|is lost|ended for good")
 LOSS = re.compile("loses |leaves the data|is lost|ended for good")
 # How long a budget that allows no disruption holds up an operation, before its owner deletes it.
 BUDGET_SECONDS = 6

@@ -62,7 +62,7 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
     let backend = |pod: Arc<Pod>| {
         let is_fallback = fallbacks.iter().any(|other| Arc::ptr_eq(other, &pod));
         let takes_traffic = bug!("unready_pods_are_endpoints") || serves(&pod) || is_fallback;
-        let is_published = takes_traffic || (publishes_unready && !is_down(context, &pod));
+        let is_published = takes_traffic || (publishes_unready && !pod.awaits_machine() && !is_down(context, &pod));
         let is_terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
         // An endpoint that is `serving` but neither ready nor terminating gets no traffic and keeps its own DNS name.
         let keeps_name = pod.is_ready() && !is_terminating && hostname(service, &pod).is_some();
@@ -88,7 +88,7 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
 fn fallback_pods(context: &Context<'_>, candidates: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
     let runs = |pod: &&Arc<Pod>| {
         let is_started = matches!(pod.trouble.as_deref(), None | Some(Trouble::Crashing { stable_at: Some(_), .. }));
-        is_started && !pod.has_completed && !pod.is_deleting() && !is_down(context, pod)
+        is_started && !pod.has_completed && !pod.awaits_machine() && !pod.is_deleting() && !is_down(context, pod)
     };
 
     let Some(oldest) = candidates.iter().filter(runs).min_by_key(|pod| pod.created) else { return Vec::new() };

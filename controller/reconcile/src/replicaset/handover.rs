@@ -5,8 +5,8 @@ use super::members::ReplicaSetState;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::failover::{Policy, Wait, policy};
-use crate::moves::destinations;
 use crate::moves::request::{self, POLL};
+use crate::moves::{destinations, files};
 use crate::{parent, pods, serving};
 use jiff::SignedDuration;
 use skiff_types::bug;
@@ -129,7 +129,7 @@ impl Handover<'_> {
         if spare.is_ready() && missing.is_empty() {
             return None;
         }
-        request::failure(spare, context.now, start_max)
+        files::failure(context.view, spare).or_else(|| request::failure(spare, context.now, start_max))
     }
 
     fn stage_without_spare(&self, context: &Context<'_>) -> (Stage, String) {
