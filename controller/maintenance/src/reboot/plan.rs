@@ -151,6 +151,12 @@ fn describe(name: &str, cost: &Cost, world: World<'_>) -> PlannedMachine {
         planned.warnings.extend(warnings(cost));
     }
 
+    let pulling: Vec<_> = cost.pods.iter().filter(|cost| cost.needs_pull).map(|cost| cost.key().to_string()).collect();
+    if !pulling.is_empty() {
+        planned
+            .warnings
+            .push(format!("the run stops unless another node can pull the images of {}", pulling.join(", ")));
+    }
     if cost.quorum == Quorum::TooFewServers {
         planned.interrupted.push("the API and failover, because the cluster has fewer than three servers".into());
     }
@@ -160,8 +166,7 @@ fn describe(name: &str, cost: &Cost, world: World<'_>) -> PlannedMachine {
 }
 
 fn warnings(cost: &PodCost) -> Vec<String> {
-    let mut warnings = Vec::from_iter(cost.needs_pull.then(|| cost.summary()));
-    warnings.extend(cost.remarks());
+    let mut warnings = cost.remarks();
 
     if cost.holds.iter().any(|hold| matches!(hold, Hold::Grace(_))) {
         warnings.push(format!("the pod {} has until the timeout to stop; then the machine shuts down", cost.key()));

@@ -3,7 +3,7 @@
 use super::decide::{self, Action, Boot, Facts};
 use super::{plan, survey};
 use crate::observations::{Needs, World};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Drain, Fate, Limits, Promises};
 use skiff_procedures::{Effect, Round, has_lasted, recovery};
@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const STEADY_SECONDS: u64 = 10;
 /// A problem after a boot gets this long to pass, as that of a clock which is not set yet does.
 const PROBLEM_SECONDS_MAX: u64 = 60;
+/// An agent's very first report may precede its checks.
+const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(2);
 /// The least time for a Job's pod to stop after the timeout.
 const IMPATIENT_SECONDS_MIN: u64 = 30;
 
@@ -101,7 +103,7 @@ impl Turn {
         let Machine { name, step, boot_id, .. } = &run.machines[self.index];
         if *step == Step::Settling {
             needs.missing_copies = true;
-            needs.report = Some((name.clone(), self.current.begun));
+            needs.report = Some((name.clone(), self.current.begun + REPORT_DELAY));
         }
         if !self.needs_agent(run, world) {
             return;

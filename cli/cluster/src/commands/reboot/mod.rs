@@ -89,7 +89,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
     // A request is never repeated, because the first one's run may be over by then.
     let response = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request(options.dry_run))).await;
-    let Overview { run, plan, .. } = response.map_err(explain)?;
+    let Overview { run, plan, .. } = response.map_err(|error| match error {
+        Error::Unreachable(_) if !options.dry_run => {
+            anyhow!(error).context("no response arrived, so see `skiff reboot --status` before you repeat the command")
+        }
+        error => explain(error),
+    })?;
     if let Some(plan) = &plan {
         print_text(&report::plan(plan))?;
     }
