@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, IMAGE, wait_until, web_pod, workload, write_image
-from harness.workstation import CreatedCluster, SshMachine, Workstation, boot_hosts
+from harness.bench import BINARY, GATEWAY, IMAGE, unprobed_pod, wait_until, web_pod, workload, write_image
+from harness.workstation import CreatedCluster, Laptop, SshMachine, Workstation, boot_hosts
 from installation.test_install import CONFIG, main_pid, state
 
 pytestmark = pytest.mark.long
@@ -328,3 +328,28 @@ def test_a_machine_stays_while_it_has_the_only_copy_of_a_folder_or_an_image(benc
     s2.run("nft", "delete table ip own")
     wait_until("s2 has fetched it", lambda: not is_reported(), timeout=120)
     assert "removed s1" in workstation.skiff("cluster", "remove", "s1").stdout
+
+
+def test_a_machine_stays_while_a_workload_fits_on_no_other(bench):
+    laptop, (s1, a1) = boot_hosts(bench, "s1", "a1", kind=Laptop)
+    laptop.skiff("cluster", "create", "--servers=1", "s1", "a1")
+    cluster = CreatedCluster(laptop, [s1], [a1])
+    for name, node in [("other", "s1"), ("web", "a1")]:
+        pod = unprobed_pod(0, prefer=node)
+        pod["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": 8099}]
+        cluster.apply(workload("Deployment", name, pod))
+        cluster.wait_for_pods(1, name)
+
+    remove = ("remove", "a1", "--delete-emptydir-data")
+    assert "no other node has room" in rejected(laptop, *remove)
+    plan = laptop.skiff("cluster", *remove, "--force", "--dry-run").stdout
+    assert "stops and stays down" in plan and plan.endswith("uninstall Skiff on a1\ndelete a1 from the cluster\n")
+    assert not cluster.cordoned() and nodes(laptop) == ["a1", "s1"]
+
+    cluster.kubectl("delete", "deployment", "other", "--cascade=foreground")
+    with laptop.spawn_skiff("cluster", *remove):
+        wait_until("the drain has begun", cluster.cordoned)
+    wait_until("it ends without the command", lambda: cluster.get("/skiff/operations")[0]["awaitsUninstall"])
+
+    assert "removed a1" in laptop.skiff("cluster", *remove).stdout
+    assert nodes(laptop) == ["s1"] and cluster.wait_for_pods(1, "web")

@@ -2,10 +2,11 @@
 
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.bench import BINARY, Cluster, Traffic, wait_until, web_pod, workload
+from harness.bench import BINARY, Cluster, Traffic, ingress, service, unprobed_pod, wait_until, web_pod, workload
 from harness.installed_cluster import InstalledCluster
 from harness.receiver import Receiver
 from harness.systemd_machine import SystemdMachine
@@ -63,6 +64,7 @@ def test_the_run_outlasts_its_command_and_the_only_server(bench):
     assert 'no node "a9"' in rejection(cluster, "reboot", "a1", "a9")
     assert "no reboot is in progress" in rejection(cluster, "reboot", "--cancel")
     assert "cluster-admin" in rejection(cluster, "reboot", "a1", "--kubeconfig", tenant_kubeconfig(cluster))
+    assert "default/db-0 must keep serving" in rejection(cluster, "reboot", "a1", "--no-downtime")
     assert latest_run(cluster) is None
 
     with cluster.spawn_skiff("reboot", "--all", "--timeout=2m"):
@@ -92,6 +94,7 @@ def test_a_blocked_drain_and_a_machine_that_does_not_return_stop_the_run(bench):
     first = cluster["a1"]
     block_drain(cluster, "a1")
 
+    assert "PodDisruptionBudget web" in cluster.skiff("reboot", "a1", "--dry-run").stdout
     assert "a1 could not be drained" in rejection(cluster, "reboot", "a1", "--timeout=5s")
     assert not cluster.cordoned()
     assert "a1 was not rebooted" in cluster.skiff("reboot", "--cancel").stdout
@@ -203,6 +206,7 @@ def test_upgrades_older_agents_and_recoveries_hold_a_run_up(bench):
     with cluster.spawn_skiff("reboot", "a1") as command:
         wait_until("the machine is being drained", lambda: cluster.cordoned() == ["a1"])
         assert "machines are being rebooted" in rejection(cluster, "upgrade", "--binary", BINARY)
+        assert "machines are being rebooted" in rejection(cluster, "drain", "s2")
 
         cluster["s2"].power_off()
         server.sh("systemctl stop skiff-server; skiff recover --yes; systemctl start skiff-server")
@@ -231,3 +235,86 @@ def test_a_node_that_shares_its_machine_is_never_rebooted(bench):
     assert "may share its machine" in reason("--kubeconfig=/var/lib/up/kubeconfig")
     assert "shares its machine with another" in reason("--kubeconfig=/var/lib/skiff/server/admin.kubeconfig")
     assert machine.boots == 1
+
+
+def test_a_reboot_waits_for_a_job_and_outlasts_a_grace_period(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    billing = unprobed_pod(0, prefer="a1", restartPolicy="Never")
+    billing["containers"][0]["command"] = ["sh", "-c", "until [ -e /scratch/end ]; do sleep 1; done"]
+    spec = {"backoffLimit": 0, "template": {"spec": billing}}
+    stubborn = unprobed_pod(0, prefer="a1", terminationGracePeriodSeconds=365 * 86400)
+    stubborn["containers"][0]["command"] = ["sleep", "1000000"]
+    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "billing"}, "spec": spec}
+    cluster.apply(job, workload("StatefulSet", "stubborn", stubborn))
+    cluster.wait_for_pods(2)
+
+    with cluster.spawn_skiff("reboot", "a1", "--timeout=70s") as command:
+        wait_until("the drain has begun", lambda: "deletionTimestamp" in cluster.pods()["stubborn-0"]["metadata"])
+        cluster.kubectl("exec", "job/billing", "--", "touch", "/scratch/end")
+        output = command.communicate(timeout=300)[0]
+
+    assert "rebooted 1 machine" in output and "stubborn-0 has until the timeout to stop" in output, output
+    assert cluster.get("/apis/batch/v1/namespaces/default/jobs/billing")["status"]["succeeded"] == 1
+
+
+def test_a_planned_absence_is_a_notice_and_a_new_problem_stops_the_run(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    machine = cluster["a1"]
+    apply_database(cluster, "a1")
+    cluster.apply(service("db", "10.43.0.80"), ingress("db"))
+
+    units = machine.root / "etc/systemd/system"
+    (units / "www.socket").write_text("[Socket]\nListenStream=80\n[Install]\nWantedBy=sockets.target\n")
+    (units / "www.service").write_text("[Service]\nExecStart=sleep infinity\n")
+    machine.sh("systemctl enable www.socket")
+    machine.returns_from_reboot = False
+
+    def is_off():
+        problems = [problem for problem in cluster.get("/skiff/health")["problems"] if "Back" not in problem["kind"]]
+        assert {problem["severity"] for problem in problems} <= {"notice", "unknown"}, problems
+        return {"MachineLost", "WorkloadDown"} <= {problem["kind"] for problem in problems}
+
+    with cluster.spawn_skiff("reboot", "--all") as command:
+        wait_until("the machine and its database are away", is_off, 120)
+        machine.boot()
+        assert "a1 has returned with a new problem: node a1 serves no Ingress" in command.communicate(timeout=240)[0]
+    assert cluster.boots() == [1, 2]
+
+
+def test_the_window_skips_a_machine_whose_pod_would_be_lost(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=2)
+    once = unprobed_pod(0, nodeName="a1", restartPolicy="Never")
+    cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "once"}, "spec": once})
+    cluster.wait_for_pods(1)
+    for machine in cluster.agents:
+        machine.sh("touch /run/reboot-required")
+
+    window = time.strftime("daily %H:%M 2h UTC", time.gmtime(time.time() - 600))
+    cluster["s1"].skiff("install", "server", "--reboot-window", window)
+    wait_until("the run is over", lambda: (run := latest_run(cluster)) and run["isOver"], 240)
+    assert cluster.boots() == [1, 1, 2] and "the pod default/once must not stop" in cluster.skiff("status").stdout
+
+    assert cluster.skiff("reboot", "a1").stdout.endswith("still down: default/once\n")
+    wait_until("the problem is over", lambda: "RebootSkipped" not in problem_kinds(cluster))
+
+
+def test_a_reboot_of_an_older_client_excludes_restores_and_volume_moves(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    apply_database(cluster, "s1")
+    block_drain(cluster, "a1")
+    backup = bench.dir / "backup.tar.gz"
+    cluster.skiff("backup", "create", backup)
+    older = (require_variable("SKIFF_RELEASE_0_4"), "reboot", f"--kubeconfig={cluster.kubeconfig}")
+
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(bench.run, *older, "a1", timeout=300)
+        wait_until("the machine is being drained", cluster.cordoned)
+        assert "machines are being rebooted" in rejection(cluster, "backup", "restore", backup, "--namespace=default")
+
+        volume = cluster.get("/api/v1/persistentvolumes")["items"][0]["metadata"]["name"]
+        request = json.dumps({"volumes": [volume], "to": "a1", "dryRun": False})
+        move = cluster.kubectl("create", "--raw", "/skiff/admin/volumes/move", "-f", "-", input=request, check=False)
+        assert "machines are being rebooted" in move.stderr
+
+        cluster.kubectl("delete", "poddisruptionbudget", "web")
+    assert "rebooted 1 machine" in command.result().stdout

@@ -293,6 +293,24 @@ def test_a_reboot_ends_a_trial_and_a_node_that_is_off_can_be_skipped(bench, rele
 
 
 @pytest.mark.long
+def test_the_leader_finishes_an_upgrade_and_the_client_one_with_an_earlier_release(bench, release):
+    cluster = start_cluster(bench, release, 1)
+    with upgrading(cluster, release("second")):
+        wait_until("the upgrade is stored", lambda: cluster.get("/skiff/operations"), 240)
+    wait_until("it ends without its command", lambda: cluster.get("/skiff/operations")[0]["state"] == "done", 240)
+    assert_runs(cluster, "second")
+
+    earlier = release("earlier", lambda _: Path(require_variable("SKIFF_RELEASE_0_4")).read_bytes())
+    for binary in (earlier, release("first")):
+        assert upgrade(cluster, binary).stdout.startswith("upgraded 2 of 2 machines")
+        assert_runs(cluster, binary.name)
+
+    bench.run(earlier, *command(cluster, release("second"))[1:], timeout=600)
+    assert_runs(cluster, "second")
+    assert len(cluster.get("/skiff/operations")) == 1
+
+
+@pytest.mark.long
 def test_a_release_without_the_command_is_named(bench, release):
     previous = require_variable("SKIFF_PREVIOUS")
     cluster = start_cluster(bench, release, 2)
