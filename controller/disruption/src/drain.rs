@@ -118,6 +118,9 @@ impl Drain {
         now: Timestamp,
     ) {
         let pod = &cost.pod;
+        if promises.keeps_in_place(self.disruption, cost) {
+            return;
+        }
         if let Some(breach) = promises.breach(self.disruption, cost) {
             return step.blocked.push(Note::new(pod, breach));
         }

@@ -91,6 +91,18 @@ impl Promises {
         cost.fate.interruption() <= announced.interruption
     }
 
+    fn omits_scratch_loss(&self, cost: &PodCost) -> bool {
+        cost.data.contains(&Data::Scratch) && !self.scratch_losses.contains(&cost.workload)
+    }
+
+    /// Whether the plan let the pod wait for its machine with its `emptyDir`, although it could move by now.
+    pub(crate) fn keeps_in_place(&self, disruption: Disruption, cost: &PodCost) -> bool {
+        disruption == (Disruption::Reboot { keeps_pods: true })
+            && matches!(cost.fate, Fate::Replaced { .. } | Fate::Restarted { .. })
+            && self.omits_scratch_loss(cost)
+            && self.announced.get(&cost.workload).is_some_and(|worst| worst.interruption == Interruption::Lasting)
+    }
+
     /// Why the pod must keep running. A Job that the plan did not name is no breach, since it will end by itself.
     pub(crate) fn breach(&self, disruption: Disruption, cost: &PodCost) -> Option<String> {
         if let Some(objection) = self.limits.objection(disruption, cost) {
@@ -102,6 +114,7 @@ impl Promises {
             Fate::Finishes | Fate::Aborted => return None,
             _ if cost.is_loss() && !announces_loss => loss(cost),
             _ if is_healthy(&cost.pod) && !self.announces_interruption(cost) => cost.fate.predicate(),
+            _ if self.omits_scratch_loss(cost) => Data::Scratch.predicate().into(),
             _ => return None,
         };
         Some(format!("keeps running, because the plan did not announce that it {surprise}"))

@@ -289,6 +289,9 @@ fn a_drain_stops_only_what_its_plan_announced() {
     check_drain(Disruption::Drain, &[(0, &alone, "evict:web-1"), (1, &alone[..1], "down:web-1")]);
     check_drain(REBOOT, &[(0, &alone, "")]);
 
+    let with_scratch = [cordoned("b"), pod("web-1", "a", &with_volume(json!({"emptyDir": {}})))];
+    check_drain(REBOOT, &[(0, &with_scratch, ""), (1, &with_scratch[1..], "")]);
+
     for disruption in [Disruption::Drain, REBOOT] {
         check_drain(
             disruption,
