@@ -175,6 +175,9 @@ def test_no_read_fails_when_any_machine_loses_power(bench):
             wait_until("the cluster has recovered", lambda: cluster.skiff("status", check=False).returncode == 0, 120)
             cluster.wait_for_pods(1, "web")
             print(f"cut {number + 1}: {victim.name}, {is_holder=}, {len(visitors.failures())} failures so far")
+            for visit in visitors.failures():
+                if visit.finished > began:
+                    print(f"  {visit.started - began:+.2f} to {visit.finished - began:+.2f} s: {visit.error}")
 
     reads = [visit for visit in visitors.failures() if not visit.is_write]
     print(f"{len(reads)} of them were reads; the cuts were {cuts}")
