@@ -77,7 +77,7 @@ async fn prepare(session: &Session<'_>, request: &mut DrainRequest, dry_run: boo
         storage::request(api, StorageRequest::CheckStop { node: node.clone() }).await?;
     }
     for earlier in active_moves(&view).filter(|moving| !dry_run && [&moving.from, &moving.to].contains(&node)) {
-        follow(api, &earlier, None, session.progress).await?;
+        follow(api, &view, &earlier, None, session.progress).await?;
     }
     if !request.move_volumes {
         return Ok(String::new());

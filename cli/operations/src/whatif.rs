@@ -3,6 +3,7 @@
 use crate::failure::{self, During as _, if_permitted};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
+use skiff_client::kinds::ResourceExt as _;
 use skiff_client::{Api, Error, Selector, kinds};
 use skiff_disruption::{Need, needs_of_pod};
 use skiff_json::Value;
@@ -54,6 +55,25 @@ pub async fn load_needs(api: &Api, view: &mut View, needs: BTreeSet<Need>) -> an
             Err(Error::Forbidden(_)) => {}
             Err(error) => return Err(error).with_context(|| format!("reading {need}")),
         }
+    }
+    Ok(())
+}
+
+/// Makes these the view's pods.
+pub fn set_pods(view: &mut View, pods: &[kinds::Pod]) -> anyhow::Result<()> {
+    let resource = Resource::new("", "v1", "pods");
+    let mut gone: BTreeSet<_> = view.pods.iter().map(|(key, _)| key.clone()).collect();
+
+    for pod in pods {
+        let key = Key::new(pod.namespace(), pod.name());
+        gone.remove(&key);
+        if view.pods.get(&key).map(|known| &known.identity.resource_version) != pod.metadata.resource_version.as_ref() {
+            view.apply(&resource, &key, Some(&skiff_json::to_vec(pod)?))?;
+        }
+    }
+
+    for key in gone {
+        view.apply(&resource, &key, None)?;
     }
     Ok(())
 }

@@ -306,6 +306,21 @@ impl Client {
         self.write(kind, attempt, request).await
     }
 
+    /// Returns the error that this user's creation of the object would get, and stores nothing.
+    pub async fn dry_run_create(
+        &self,
+        user: UserInfo,
+        kind: &Kind,
+        namespace: &str,
+        object: Value,
+    ) -> Result<(), Status> {
+        let client = Client { user, ..self.clone() };
+        client
+            .run(kind, "create", namespace, "", "", Query::of(&[("dryRun", "All")]), Body::Value(object))
+            .await
+            .map(drop)
+    }
+
     /// Replaces an object. If it has a resourceVersion, that must be the current one.
     pub async fn update(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
         self.update_subresource(kind, namespace, "", object).await

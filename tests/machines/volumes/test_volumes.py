@@ -4,8 +4,20 @@ import json
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, Cluster, is_ready, wait_until, web_pod, workload
+from harness.bench import (
+    BINARY,
+    GATEWAY,
+    Cluster,
+    is_ready,
+    listens,
+    service,
+    unprobed_pod,
+    wait_until,
+    web_pod,
+    workload,
+)
 
+SERVICE_IP = "10.43.0.80"
 VOLUMES = "/var/lib/skiff/agent/volumes"
 # Everything that tar can show of a tree, except the access and change times.
 FINGERPRINT = (
@@ -265,3 +277,29 @@ def test_a_volume_stays_if_its_pod_could_not_start_again(cluster):
         assert "the key password of the Secret login" in rejected(cluster, *command, "--dry-run")
     assert "the Secret login" in s1.skiff("drill", "node", "a1", "--dry-run").stdout
     assert running_on(cluster, "db", "a1") == uid
+
+
+@pytest.mark.long
+def test_a_move_needs_admission_and_ends_when_the_pod_listens(cluster):
+    pod = {**unprobed_pod(4, prefer="a1"), "volumes": []}
+    pod["containers"][0]["resources"] = {"limits": {"memory": "100Mi"}}
+    worker = {**pod, "volumes": [{"name": "scratch", "emptyDir": {}}]}
+    cluster.apply(
+        workload("StatefulSet", "db", pod, volumeClaimTemplates=[claim("scratch")]), service("db", SERVICE_IP)
+    )
+    cluster.apply(workload("Deployment", "worker", worker, strategy={"type": "Recreate"}))
+    uid = running_on(cluster, "worker", "a1")
+    wait_until("the database listens", lambda: listens(cluster.pods("db")["db-0"]))
+
+    cluster["s1"].skiff("volume", "move", "scratch-db-0", "--to", "s1")
+    assert listens(cluster.pods("db")["db-0"])
+
+    limits = {"limits": [{"type": "Container", "max": {"memory": "50Mi"}}]}
+    cluster.apply({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"}, "spec": limits})
+    assert "maximum memory" in rejected(cluster, "volume", "move", "scratch-db-0", "--to", "a1", "--dry-run")
+    assert "maximum memory" in rejected(cluster, "drain", "a1", "--delete-emptydir-data")
+    assert running_on(cluster, "worker", "a1") == uid
+
+    cluster.kubectl("delete", "limitrange/small", "service/db")
+    cluster["s1"].skiff("drain", "a1", "--delete-emptydir-data")
+    running_on(cluster, "worker", "s1")

@@ -1,14 +1,13 @@
 //! Disconnects a node, and measures how long its pods take to serve elsewhere.
 
 use super::predict::Row;
-use crate::whatif::WhatIf;
+use crate::whatif::{WhatIf, set_pods};
 use anyhow::{Context as _, ensure};
-use skiff_client::kinds::{Node, NodeExt as _, Pod, ResourceExt as _};
+use skiff_client::kinds::{Node, NodeExt as _, Pod};
 use skiff_client::{Api, Selector};
 use skiff_reconcile::serving::{self, Ports};
 use skiff_routes::node::{DRILL, Drill};
-use skiff_view::{Key, Resource, View};
-use std::collections::BTreeSet;
+use skiff_view::View;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -36,7 +35,7 @@ pub async fn measure(api: &Api, node: &str, rows: &[Row], seconds: u64) -> anyho
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
     let mut failure = None;
     let record = |pods: &[Pod]| {
-        failure = update(&mut view, pods).err();
+        failure = set_pods(&mut view, pods).err();
 
         for ((row, before), recovery_time) in rows.iter().zip(&before).zip(&mut measured) {
             // Recovered once as many pods serve elsewhere as served in total before.
@@ -68,23 +67,4 @@ impl Before {
         let serving = view.pods_of(&row.owner).filter(|(_, pod)| serving::serves_on(view, pod, &ports)).count();
         Before { ports, serving }
     }
-}
-
-/// Makes these the view's pods.
-fn update(view: &mut View, pods: &[Pod]) -> anyhow::Result<()> {
-    let resource = Resource::new("", "v1", "pods");
-    let mut gone: BTreeSet<_> = view.pods.iter().map(|(key, _)| key.clone()).collect();
-
-    for pod in pods {
-        let key = Key::new(pod.namespace(), pod.name());
-        gone.remove(&key);
-        if view.pods.get(&key).map(|known| &known.identity.resource_version) != pod.metadata.resource_version.as_ref() {
-            view.apply(&resource, &key, Some(&skiff_json::to_vec(pod)?))?;
-        }
-    }
-
-    for key in gone {
-        view.apply(&resource, &key, None)?;
-    }
-    Ok(())
 }

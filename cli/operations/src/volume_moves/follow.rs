@@ -2,6 +2,7 @@
 
 use super::plan::names;
 use crate::volumes;
+use crate::whatif::{WhatIf, set_pods};
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::kinds::{
     PersistentVolume, PersistentVolumeClaim, Pod, PodExt as _, PodSpecExt as _, ResourceExt as _,
@@ -9,6 +10,7 @@ use skiff_client::kinds::{
 use skiff_client::{Api, Selector};
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
+use skiff_procedures::recovery::VolumeUsers;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::replicated::image_of;
 use skiff_types::volume_classes::Class;
@@ -35,8 +37,14 @@ pub fn active_moves(view: &View) -> impl Iterator<Item = Move> {
     view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).filter(|moving| moving.phase.is_active())
 }
 
-/// Waits until the volumes have moved and their pods are ready.
-pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: ProgressArgs) -> anyhow::Result<()> {
+/// Waits until the volumes have moved and their pods serve as they did in `before`.
+pub async fn follow(
+    api: &Api,
+    before: &View,
+    moving: &Move,
+    bytes: Option<u64>,
+    progress: ProgressArgs,
+) -> anyhow::Result<()> {
     let claims = names(&moving.volumes);
     let volume = wait_for_end(api, moving, bytes, progress).await?;
     let has_arrived = match moving.class {
@@ -56,7 +64,32 @@ pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: Prog
         ))?;
     }
 
-    wait_for_pods(api, &moving.volumes, progress).await
+    wait_for_pods(api, &moving.volumes, progress).await?;
+    let users = VolumeUsers::of(before, moving.volumes.iter().map(|volume| &volume.name));
+    wait_until_served(api, &users, progress).await
+}
+
+/// A pod without a probe is ready before it listens, and a controller may have created no pod at all.
+async fn wait_until_served(api: &Api, users: &VolumeUsers, progress: ProgressArgs) -> anyhow::Result<()> {
+    let mut view = WhatIf::load_with_workloads(api).await?.view;
+    if users.unrecovered(&view).is_none() {
+        return Ok(());
+    }
+
+    let _step = progress.step("waiting until the pods listen");
+    let mut updated = Ok(());
+    let mut pods = api.all::<Pod>().watch(&Selector::ALL);
+    pods.until(READY_TIMEOUT, |pods| {
+        updated = set_pods(&mut view, pods);
+        updated.is_err() || users.unrecovered(&view).is_none()
+    })
+    .await?;
+    updated?;
+
+    match users.unrecovered(&view) {
+        Some(workload) => bail!("the volume has moved, but only {workload}; see `skiff status`"),
+        None => Ok(()),
+    }
 }
 
 async fn wait_for_pods(api: &Api, volumes: &[MovedVolume], progress: ProgressArgs) -> anyhow::Result<()> {

@@ -1,7 +1,9 @@
 //! Whether the workloads of a machine serve as they did before it was drained. Maps are by the controller's UID.
 
+use serde::{Deserialize, Serialize};
 use skiff_reconcile::serving::{self, Ports};
-use skiff_view::{Identity, Pod, View};
+use skiff_view::claims::claim_of;
+use skiff_view::{Identity, Key, Pod, View};
 use std::collections::BTreeMap;
 
 fn running<'v>(view: &'v View, node: &'v str) -> impl Iterator<Item = &'v Pod> {
@@ -55,4 +57,32 @@ pub fn restarts(view: &View, node: &str, workloads: &BTreeMap<String, usize>) ->
         pod.is_ready() && owner.and_then(|owner| desired(view, view.identity(&owner.uid)?)).is_some()
     });
     counted.map(|pod| (pod.identity.uid.clone(), pod.all_restarts)).collect()
+}
+
+/// How the workloads of some volumes served before those moved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeUsers {
+    ports: BTreeMap<String, Ports>,
+    counts: BTreeMap<String, usize>,
+}
+
+impl VolumeUsers {
+    /// `volumes` are the names of PersistentVolumes.
+    pub fn of<'a>(view: &View, volumes: impl IntoIterator<Item = &'a String>) -> VolumeUsers {
+        let mut ports = BTreeMap::new();
+
+        for claim in volumes.into_iter().filter_map(|name| claim_of(view.persistent_volumes.get(&Key::new("", name))?))
+        {
+            for (_, pod) in view.pods_with_claim(&claim).filter(|(_, pod)| serving::serves(view, pod)) {
+                ports.extend(pod.identity.controller().map(|owner| (owner.uid.clone(), serving::ports(view, pod))));
+            }
+        }
+        VolumeUsers { counts: serving_counts(view, &ports), ports }
+    }
+
+    /// Names one that does not serve as it did.
+    pub fn unrecovered(&self, view: &View) -> Option<String> {
+        unrecovered(view, &self.counts, &self.ports)
+    }
 }

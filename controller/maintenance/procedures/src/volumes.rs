@@ -1,5 +1,6 @@
 //! The volumes of a node that is being drained, and the move of one group of them.
 
+use crate::recovery::VolumeUsers;
 use crate::round::{Effect, Round, has_lasted, join};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,7 @@ pub(crate) struct Transfer {
     pub planned: VolumeMove,
     /// The ID of an earlier move, whose failure the volume still shows.
     earlier: Option<u64>,
+    users: VolumeUsers,
     is_copying: bool,
     pub has_arrived: bool,
 }
@@ -60,7 +62,8 @@ pub(crate) struct Transfer {
 impl Transfer {
     pub fn new(view: &View, planned: VolumeMove) -> Transfer {
         let earlier = stored_move(view, &planned).map(|moving| moving.id);
-        Transfer { planned, earlier, is_copying: false, has_arrived: false }
+        let users = VolumeUsers::of(view, &planned.volumes);
+        Transfer { planned, earlier, users, is_copying: false, has_arrived: false }
     }
 
     /// It is done once the volumes have moved and their pods are ready.
@@ -118,7 +121,13 @@ impl Transfer {
             round.view.pods.iter().filter(|(_, pod)| !pod.is_ready() && !pod.is_finished() && !pod.is_deleting());
 
         match unready.find(|(_, pod)| is_used_by(round.view, &self.planned, pod)) {
-            None if has_lasted(since, REPLACEMENT_SECONDS, round.now) => State::Done,
+            None if has_lasted(since, REPLACEMENT_SECONDS, round.now) => match self.users.unrecovered(round.view) {
+                None => State::Done,
+                Some(workload) if has_lasted(since, READY_SECONDS_MAX, round.now) => {
+                    State::Failed(format!("only {workload}; see `skiff status`"))
+                }
+                Some(workload) => State::Waiting(workload),
+            },
             None => State::Waiting("waiting for the pods".into()),
             Some((Key { namespace, name }, _)) if has_lasted(since, READY_SECONDS_MAX, round.now) => State::Failed(
                 format!("the pod {namespace}/{name} is not ready; see `skiff describe pod {name} -n {namespace}`"),

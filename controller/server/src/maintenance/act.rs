@@ -3,6 +3,7 @@
 use super::{machines, upgrade};
 use crate::membership::members;
 use crate::messaging::events;
+use crate::operations::rehearsal;
 use crate::state::Leader;
 use crate::{ServerState, volumes};
 use anyhow::Context as _;
@@ -12,7 +13,9 @@ use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_json::{Value, json};
 use skiff_maintenance::{Effect, Failure, Operation, Requester, Response, Results};
+use skiff_reconcile::moves::{Departure, departure};
 use skiff_routes::volumes::MoveRequest;
+use skiff_types::pod_moves::{MOVE, Move, Stage};
 use skiff_view::Pod;
 
 const EFFECTS_AT_ONCE: usize = 32;
@@ -94,7 +97,18 @@ impl Actor<'_> {
     /// The Eviction API writes the same annotation for anyone who may evict the pod.
     async fn ask_to_move(&self, pod: &Pod, request: &Value) -> Result<(), Status> {
         self.evict(pod, true).await?;
-        patch(&self.own, "pods", &pod.identity.key.namespace, &pod.identity.key.name, request).await
+
+        let view = self.server.view.read();
+        let mut request = request.clone();
+        let annotation = &mut request["metadata"]["annotations"][MOVE];
+        if departure(&view, pod) == Departure::Restart
+            && let Some(asked) = annotation.as_str().and_then(Move::parse)
+            && let Some(obstacle) = rehearsal::rejection(&self.own, &view, pod).await
+        {
+            *annotation = Move { stage: Stage::Failing, message: obstacle.cause(), ..asked }.annotation().into();
+        }
+
+        patch(&self.own, "pods", &pod.identity.key.namespace, &pod.identity.key.name, &request).await
     }
 
     async fn delete_node(&self, name: &str) -> Result<(), Status> {

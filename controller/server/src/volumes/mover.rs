@@ -2,8 +2,9 @@
 
 use super::node::{self, Side};
 use super::{images, stored};
+use crate::operations::rehearsal;
 use crate::state::Leader;
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, UserInfo};
@@ -305,10 +306,16 @@ fn is_postponed(status: &Status) -> bool {
 }
 
 /// Fails if the pod would not start again. A `nodeName` matters only if its node changes, which the client checks.
-fn check_restart(view: &View, pod: &Pod) -> TaskResult {
+async fn check_restart(client: &Client, view: &View, pod: &Pod) -> TaskResult {
     for cost in cost(view, &Question::about(Disruption::VolumeMove, pod, jiff::Timestamp::now())).pods {
         let is_blocked = matches!(&cost.fate, Fate::Blocks(obstacle) if *obstacle != Obstacle::NamesNode);
         ensure!(!is_blocked, "{}", cost.summary());
+    }
+
+    if pod.is_ready()
+        && let Some(obstacle) = rehearsal::rejection(client, view, pod).await
+    {
+        bail!("the pod {} keeps running, because {}", pod.identity.key, obstacle.cause());
     }
     Ok(())
 }
@@ -322,7 +329,7 @@ pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run:
         );
 
         if is_dry_run {
-            check_restart(view, &pod)?;
+            check_restart(client, view, &pod).await?;
         }
 
         let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run: is_dry_run, ..Default::default() };

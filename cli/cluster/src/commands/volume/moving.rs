@@ -43,7 +43,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let api = options.cluster.api()?;
     let key = volumes::claim_key(&options.claim, &api.namespace)?;
     let mut planner = Planner::load(&api).await?;
-    let view = &planner.cluster.view;
+    let view = &planner.cluster.view.clone();
 
     let claim = view
         .persistent_volume_claims
@@ -74,7 +74,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(earlier) = earlier {
         let is_same = (earlier.class == Some(Class::Replicated)) == wants_replicated && is_wanted(&earlier.to);
         if is_same && !options.dry_run {
-            return follow(&api, &earlier, None, options.progress).await;
+            return follow(&api, view, &earlier, None, options.progress).await;
         }
         bail!("a move of {key} to {} has not ended; see `skiff volume ls`", earlier.destination());
     }
@@ -98,5 +98,5 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if options.dry_run {
         return Ok(());
     }
-    follow(&api, &moving, Some(plan.size.bytes).filter(|_| !wants_replicated), options.progress).await
+    follow(&api, view, &moving, Some(plan.size.bytes).filter(|_| !wants_replicated), options.progress).await
 }
