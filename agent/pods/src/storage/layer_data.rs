@@ -19,6 +19,8 @@ const STARTED_FILE: &str = "started";
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Place {
     Ordinary,
+    /// Visitors choose the names in it, so those mean nothing.
+    Uploads,
     /// Only a database in it counts.
     Temporary,
     Disposable,
@@ -33,9 +35,11 @@ enum Kind {
 
 fn place(parent: Place, name: &str) -> Place {
     match name.to_ascii_lowercase().trim_matches(['.', '_']) {
+        _ if parent == Place::Uploads => Place::Uploads,
+        "upload" | "uploads" | "media" | "attachments" => Place::Uploads,
         "log" | "logs" | "caches" | "npm" => Place::Disposable,
         "tmp" | "temp" | "run" | "lock" => Place::Temporary,
-        "uploads" | "data" => Place::Ordinary,
+        "data" => Place::Ordinary,
         name if name.ends_with("cache") || name.ends_with("_temp") => Place::Disposable,
         _ => parent,
     }
@@ -46,6 +50,7 @@ fn kind(place: Place, name: &str) -> Kind {
     let unrotated = name.trim_end_matches(".gz").trim_end_matches(|c: char| c.is_ascii_digit() || ".-".contains(c));
     match unrotated.rsplit_once('.').unwrap_or((unrotated, "")) {
         (_, "db" | "sqlite" | "rdb" | "aof") => Kind::Database,
+        _ if place == Place::Uploads => Kind::Ordinary,
         _ if place != Place::Ordinary => Kind::Disposable,
         // The write-ahead log of LevelDB or Kafka.
         (stem, "log") if stem.bytes().all(|byte| byte.is_ascii_digit()) => Kind::Ordinary,
@@ -141,6 +146,8 @@ mod tests {
         for (path, at_start_up, later) in [
             ("etc/nginx/conf.d/default.conf", false, true),
             ("app/uploads/cat.png", false, true),
+            ("app/uploads/logs/cat.png", false, true),
+            ("app/media/cache/report.log", false, true),
             ("app/store/000003.log", false, true),
             ("tmp/uploads/cat.png", false, true),
             ("app/db.sqlite3", true, true),
