@@ -5,6 +5,7 @@
 
 use crate::estimate::{cost, spare_of};
 use crate::fate::{Fate, PodCost, is_healthy};
+use crate::left_files::LeftFiles;
 use crate::obstacle::Obstacle;
 use crate::promises::Promises;
 use crate::question::{Disruption, Question};
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use skiff_reconcile::moves::files::{Files, files};
 use skiff_reconcile::moves::{Workload, request, share_a_volume, tolerates_cordon};
 use skiff_types::pod_moves::{Cause, Stage};
-use skiff_view::{Pod, View};
+use skiff_types::suspicion;
+use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replacement can be missing or unschedulable while its original terminates, and for this long afterwards.
@@ -24,6 +26,8 @@ const SETTLE_SECONDS: u64 = 5;
 const BLOCKED_SECONDS: u64 = 4;
 /// How many replacements of one controller may come back to the node before the drain gives up.
 const RETURNS_MAX: usize = 2;
+const UNCONFIRMED: &str =
+    "is terminating, but its node is silent; bring that back, or use `skiff cluster remove --lost`";
 const RETURNS: &str = "keeps returning, because it tolerates the cordon; remove that toleration";
 
 /// The drain of one node. Store it after each step, so that another leader also waits for the replacements.
@@ -103,6 +107,7 @@ impl Drain {
         if let Some(next) = next.filter(|_| step.is_done()) {
             step.wait(&next.pod, "waits for its turn");
         }
+        self.await_files(&cost.left_files, &mut step, now);
         self.keep_time(&mut step, now);
         step
     }
@@ -137,11 +142,11 @@ impl Drain {
             Fate::WithNode | Fate::Waits(_) | Fate::Ends | Fate::Blocks(_) => {}
             Fate::Terminating if is_reboot && !self.is_patient => {}
             Fate::Terminating => {
-                if self.is_affected(pod) {
+                if self.is_affected(pod) || pod.writes_data == Some(true) {
                     self.busy_at = now.as_second();
                 }
                 let list = if is_reboot { &mut step.lingering } else { &mut step.waiting };
-                list.push(Note::new(pod, "is terminating"));
+                list.push(Note::new(pod, if is_silent(view, &self.node) { UNCONFIRMED } else { "is terminating" }));
             }
             Fate::Finishes | Fate::Aborted if &*pod.phase == "Pending" && !is_reboot => leaving.unready.push(cost),
             Fate::Finishes | Fate::Aborted if !promises.announces_interruption(cost) => {
@@ -174,6 +179,22 @@ impl Drain {
             }
         }
         is_turn_free
+    }
+
+    /// The machine may be switched off after the drain. The replacement of a pod that was not ready needs its files
+    /// too.
+    fn await_files(&self, left: &[LeftFiles], step: &mut Step, now: Timestamp) {
+        for LeftFiles { service, heir } in left {
+            match heir {
+                Some(heir) => {
+                    step.waiting.push(Note { pod: heir.clone(), reason: "has yet to start with its files".into() })
+                }
+                None if now.as_second().abs_diff(self.busy_at) < SETTLE_SECONDS => {
+                    step.waiting.push(Note { pod: service.clone(), reason: "may still get a replacement".into() });
+                }
+                None => {}
+            }
+        }
     }
 
     /// Returns whether every spare has its node.
@@ -298,6 +319,10 @@ impl Drain {
             step.waiting.append(&mut step.blocked);
         }
     }
+}
+
+fn is_silent(view: &View, node: &str) -> bool {
+    view.nodes.get(&Key::new("", node)).is_some_and(|node| suspicion::is_silent(node))
 }
 
 fn is_active(pod: &Pod) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::budgets::Budgets;
 use crate::fate::{Fate, Hold, PodCost, is_healthy};
+use crate::left_files::{self, LeftFiles};
 use crate::machine::{self, StorageCost};
 use crate::obstacle::Obstacle;
 use crate::question::{Disruption, Question};
@@ -31,6 +32,7 @@ pub struct Cost {
     pub storage: Option<StorageCost>,
     /// The volumes of which only this machine has a copy.
     pub only_copies: Vec<Arc<PersistentVolume>>,
+    pub left_files: Vec<LeftFiles>,
     /// The cluster afterwards, for the cost of the next machine. Pods keep their names on their new nodes.
     pub after: View,
     /// Capacity is scarce, so the pods must move in order.
@@ -56,7 +58,8 @@ pub fn cost(view: &View, question: &Question<'_>) -> Cost {
     }
 
     let only_copies = machine::only_copies(view, question.node);
-    Cost { pods, quorum, storage: machine::storage(question), only_copies, after, is_tight }
+    let left_files = left_files::on(view, question.node);
+    Cost { pods, left_files, quorum, storage: machine::storage(question), only_copies, after, is_tight }
 }
 
 struct Estimate<'a> {

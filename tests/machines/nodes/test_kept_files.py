@@ -175,3 +175,22 @@ def test_a_first_write_during_the_move_is_kept_with_the_image_whose_tag_has_move
     assert command.returncode == 0 and project.nodes() == ["s1"], output
     assert (notes.failures, notes.lost_rows()) == ([], set())
     assert project.sh("notes", "echo ${VERSION-old}") == "old"
+
+
+@pytest.mark.long
+def test_a_drain_carries_the_files_of_an_unready_service_and_names_those_of_a_stopped_one(bench):
+    cluster = Cluster(bench, agents=1)
+    check = {"test": ["CMD", "test", "!", "-e", "/dev/shm/sick"], "interval": "1s", "retries": 1}
+    idle = compose_service("idle.test", "/app/rows")
+    laptop, project = deploy(cluster, "a1", notes={**NOTES, "healthcheck": check}, idle=idle)
+    project.sh("idle", "echo kept >/a.db")
+    project.sh("notes", "echo precious >/a.db; head -c 100000000 /dev/urandom >/b.db; touch /dev/shm/sick")
+    wait_for_data(project, "")
+    project("stop", "idle")
+    wait_until("one is stopped, and the other is not ready", lambda: not project.pods("idle") and not project.nodes())
+
+    assert "the stopped service shop/idle leaves its files" in laptop.skiff("drain", "a1").stdout
+    cluster["a1"].power_off()
+
+    wait_until("the replacement is ready", lambda: project.nodes("notes") == ["s1"])
+    assert project.sh("notes", "cat /a.db") == "precious"

@@ -90,6 +90,9 @@ impl NodeDrain {
         let mut objections: Vec<_> =
             limits.objections(question.disruption, &cost).iter().map(Note::to_string).collect();
         objections.extend(volume_objection(request, view));
+        if !limits.may_lose {
+            objections.extend(stopped_services(&cost));
+        }
         if !objections.is_empty() && !purpose.tolerates_failure(request) {
             let objections = objections.join("\n");
             return Err(Refusal::Objection(match purpose {
@@ -259,6 +262,10 @@ fn volume_objection(request: &DrainRequest, view: &View) -> Option<String> {
     (!left.is_empty()).then(|| format!("the node has the volume of {}; {fix}", join(&left, ", ")))
 }
 
+fn stopped_services(cost: &Cost) -> impl Iterator<Item = String> {
+    cost.left_files.iter().filter(|files| files.heir.is_none()).map(ToString::to_string)
+}
+
 fn describe(request: &DrainRequest, view: &View, cost: &Cost) -> Vec<Line> {
     let mut pods: Vec<_> =
         cost.pods.iter().filter(|cost| cost.fate != Fate::WithNode && !is_storage_guard(&cost.pod)).collect();
@@ -272,5 +279,5 @@ fn describe(request: &DrainRequest, view: &View, cost: &Cost) -> Vec<Line> {
         lines.push(format!("evict the pod {}", cost.key()));
         lines.extend(std::iter::once(cost.summary()).chain(cost.remarks()).map(|sentence| format!("  {sentence}")));
     }
-    lines.into_iter().map(Line::Stdout).collect()
+    lines.into_iter().chain(stopped_services(cost)).map(Line::Stdout).collect()
 }

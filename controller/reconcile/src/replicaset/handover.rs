@@ -115,6 +115,11 @@ impl Handover<'_> {
             (Stage::Failing, format!("its spare {name} {failure}"))
         } else if !missing.is_empty() {
             (Stage::Starting, format!("its spare {name} does not listen on {missing} yet"))
+        } else if spare.is_ready() && min_ready_seconds > 0 {
+            (
+                Stage::Starting,
+                format!("its spare {name} must stay ready for its minReadySeconds of {min_ready_seconds}"),
+            )
         } else {
             (Stage::Starting, format!("its spare {name} is starting"))
         }
