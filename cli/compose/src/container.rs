@@ -2,11 +2,10 @@
 
 use crate::fields::{Fields, scalar};
 use crate::names::built_image;
-use crate::output::{Build, Context, Draft, Image, push};
+use crate::output::{Context, Draft, Image, push};
 use crate::unsupported;
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::{Value, json};
-use std::path::PathBuf;
 
 /// How often a container is checked until it is healthy for the first time.
 const START_INTERVAL_SECONDS: u64 = 2;
@@ -128,43 +127,15 @@ fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let pull_policy = pull_policy.unwrap_or_else(|| "missing".into());
     let mut entry = Image { service: draft.service.name.clone(), name: image.clone(), pull_policy, build: None };
     if is_built {
-        let mut build = build(context, draft.fields.mapping("build")?, image)?;
+        let mut fields = draft.fields.mapping("build")?;
+        let arguments = pairs(context, &mut fields, "args")?;
+        let labels = pairs(context, &mut fields, "labels")?;
+        let mut build = crate::build::convert(context, fields, image, &arguments, &labels)?;
         build.flags.extend(platform.map(|platform| format!("--platform={platform}")));
         entry.build = Some(build);
     }
     context.result.images.push(entry);
     Ok(())
-}
-
-fn build(context: &mut Context<'_>, mut fields: Fields, image: String) -> anyhow::Result<Build> {
-    let dir = fields.text("context")?.map_or_else(|| context.project.dir.clone(), PathBuf::from);
-    if dir.is_relative() {
-        context.result.missing.push(format!("{} is a URL; clone it and give the folder", fields.at("context")));
-    }
-
-    let mut flags = Vec::new();
-    flags.extend(fields.text("dockerfile")?.map(|file| format!("--file={}", dir.join(file).display())));
-    flags.extend(fields.text("target")?.map(|stage| format!("--target={stage}")));
-    for (key, flag) in [("args", "build-arg"), ("labels", "label")] {
-        flags.extend(pairs(context, &mut fields, key)?.iter().map(|(name, value)| format!("--{flag}={name}={value}")));
-    }
-    for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
-        flags.extend(fields.is_set(key)?.then(|| flag.to_owned()));
-    }
-
-    for mut secret in fields.mappings("secrets")? {
-        let name = secret.required("source")?;
-        let mut definition = context.definition("secrets", &name, &secret.path)?;
-        let source = match definition.text("environment")? {
-            Some(variable) => format!("env={variable}"),
-            None => format!("src={}", definition.required("file")?),
-        };
-        flags.push(format!("--secret=id={},{source}", secret.text("target")?.unwrap_or(name)));
-        unsupported::report(context, secret)?;
-    }
-
-    unsupported::report(context, fields)?;
-    Ok(Build { image, context: dir, flags })
 }
 
 /// A command as a list, or as a string that is split like a shell's words.

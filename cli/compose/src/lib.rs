@@ -12,6 +12,7 @@
 pub mod addresses;
 pub mod archive;
 mod binds;
+mod build;
 mod claims;
 mod code_folders;
 mod colocation;

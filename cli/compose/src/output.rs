@@ -142,6 +142,8 @@ pub struct Build {
     pub context: PathBuf,
     /// Flags for `skiff build`.
     pub flags: Vec<String>,
+    /// The project's variables that its secrets name.
+    pub environment: Vec<(String, String)>,
 }
 
 /// The project's top-level definitions, and the result so far.
