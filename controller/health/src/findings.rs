@@ -17,6 +17,8 @@ pub struct Memory {
     pub(crate) has_served: BTreeSet<Subject>,
     /// The UIDs of the young pods that have served, and so are no longer starting.
     pub(crate) started_pods: BTreeSet<String>,
+    /// The resourceVersion of the lock of each project that is being deployed, and when it was first seen.
+    pub(crate) project_locks: BTreeMap<Subject, (String, Timestamp)>,
     /// The nodes whose condition `PodsUnreachable` differs from the verdict: whether they have it, and since when.
     pub(crate) changing_marks: BTreeMap<String, (bool, Timestamp)>,
 }

@@ -13,6 +13,7 @@ mod causes;
 mod certificates;
 mod clocks;
 mod cut_off;
+mod deploys;
 mod disks;
 mod findings;
 mod host_ports;

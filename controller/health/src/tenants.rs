@@ -1,19 +1,17 @@
-//! The part of an evaluation whose cost tenants decide: their certificates, workloads, sites and Jobs.
+//! The part of an evaluation whose cost tenants decide: their certificates, workloads, sites, Jobs and deploys.
 
 use crate::budget::Budget;
-use crate::findings::Findings;
+use crate::findings::{Findings, Memory};
 use crate::machines::Absent;
 use crate::observations::Observations;
-use crate::{backends, certificates, host_ports, jobs, pods, sites, workloads};
+use crate::{backends, certificates, deploys, host_ports, jobs, pods, sites, workloads};
 use skiff_health::{Kind, Problem, Report, Severity, Subject};
-use std::collections::BTreeSet;
 
 /// The result, which a server reuses while the next one takes long.
 #[derive(Debug, Default)]
 pub struct TenantHealth {
     report: Report,
-    has_served: BTreeSet<Subject>,
-    started_pods: BTreeSet<String>,
+    memory: Memory,
 }
 
 impl TenantHealth {
@@ -35,10 +33,11 @@ impl TenantHealth {
         let rules = sites::SiteRules::new(seen, &pods, &backends, &groups);
         rules.evaluate(&admitted, &host_sites, &mut report, &mut findings);
         jobs::evaluate(seen, &mut findings);
+        deploys::evaluate(seen, &mut findings);
 
         report.problems = findings.problems;
         report.problems.extend(budget.problems());
-        TenantHealth { report, has_served: findings.after.has_served, started_pods: findings.after.started_pods }
+        TenantHealth { report, memory: findings.after }
     }
 
     pub(crate) fn add_to(&self, report: &mut Report, findings: &mut Findings<'_>) {
@@ -46,8 +45,9 @@ impl TenantHealth {
         report.workloads.clone_from(&self.report.workloads);
         report.failing_pods.clone_from(&self.report.failing_pods);
 
-        findings.after.has_served.clone_from(&self.has_served);
-        findings.after.started_pods.clone_from(&self.started_pods);
+        findings.after.has_served.clone_from(&self.memory.has_served);
+        findings.after.started_pods.clone_from(&self.memory.started_pods);
+        findings.after.project_locks.clone_from(&self.memory.project_locks);
         for problem in &self.report.problems {
             findings.add(problem.clone());
         }

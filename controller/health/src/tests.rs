@@ -1,5 +1,6 @@
 //! Each case changes one thing in a healthy cluster, and expects the whole list.
 
+mod deploys;
 mod paths;
 mod planned;
 mod sites;

@@ -123,6 +123,7 @@ pub enum Kind {
     WorkloadDegraded,
     RolloutFailing,
     JobFailing,
+    DeployUnfinished,
     SiteDown,
     SiteDegraded,
     PortUnused,
@@ -190,6 +191,8 @@ pub enum SubjectKind {
     /// A folder of a Compose project.
     Folder,
     Certificate,
+    /// A Compose project.
+    Project,
     /// A kind of a later release.
     #[serde(other)]
     Other,

@@ -51,6 +51,33 @@ pub const INSPECT_COMMAND: &str = "skiff.dev/inspect-image";
 /// The fields of an image's configuration in that message, besides `Id`.
 pub const IMAGE_FIELDS: [&str; 5] = ["Volumes", "Healthcheck", "ExposedPorts", "Entrypoint", "Cmd"];
 
+/// A change of a project that has begun, and whose end is not recorded.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Unfinished {
+    Deploy,
+    /// No earlier release has succeeded, so no rollback can undo it.
+    FirstDeploy,
+    Rollback,
+}
+
+impl Unfinished {
+    pub const ALL: [Unfinished; 3] = [Unfinished::Deploy, Unfinished::FirstDeploy, Unfinished::Rollback];
+
+    /// The key that marks it in the ConfigMap of the project's releases. Servers cache keys, but no values.
+    pub fn key(self) -> &'static str {
+        match self {
+            Unfinished::Deploy => "unfinished-deploy",
+            Unfinished::FirstDeploy => "unfinished-first-deploy",
+            Unfinished::Rollback => "unfinished-rollback",
+        }
+    }
+}
+
+/// The ConfigMap that a command rewrites every few seconds while it changes the project.
+pub fn lock_name(project: &str) -> String {
+    format!("compose.{project}.lock")
+}
+
 /// The value of `name` in a comma-separated list of `NAME=VALUE`.
 pub fn value_of<'a>(pairs: &'a str, name: &str) -> Option<&'a str> {
     pairs.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))

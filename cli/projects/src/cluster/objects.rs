@@ -54,6 +54,10 @@ impl Objects {
         Ok(true)
     }
 
+    pub fn is_locked(&self) -> bool {
+        self.lock.borrow().is_some()
+    }
+
     /// Fails if this command has lost the lock.
     pub async fn confirm_lock(&self) -> anyhow::Result<()> {
         let lock = self.lock.borrow().clone();

@@ -4,6 +4,7 @@ use super::summary::{Services, describe_changes};
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use skiff_types::compose::Unfinished;
 
 const RELEASES_MAX: usize = 10;
 const PROBATION: SignedDuration = SignedDuration::from_hours(1);
@@ -76,6 +77,21 @@ impl History {
         self.0.iter().rev().find(|release| release.outcome != Outcome::RolledBack)
     }
 
+    /// The number of the release whose command has not ended, unless a later one has replaced all that it changed.
+    pub fn unfinished(&self) -> Option<(u32, Unfinished)> {
+        let last = self.0.iter().rfind(|release| !matches!(release.outcome, Outcome::RolledBack | Outcome::Partial))?;
+        if last.outcome != Outcome::Unfinished {
+            return None;
+        }
+
+        let change = match self.rollback_target(None) {
+            Ok(target) if target.number == last.number => Unfinished::Rollback,
+            Ok(_) => Unfinished::Deploy,
+            Err(_) => Unfinished::FirstDeploy,
+        };
+        Some((last.number, change))
+    }
+
     /// The release that these services would be. `None` if they are the current one.
     pub fn next(&self, services: Services, cause: Cause, time: String) -> Option<Release> {
         let no_services = Services::new();
@@ -146,7 +162,8 @@ impl History {
     /// Records how a command has ended. One that has only repeated a release cannot undo its success.
     pub fn set_outcome(&mut self, number: u32, outcome: Outcome, is_repeated: bool) {
         let Some(release) = self.0.iter_mut().find(|release| release.number == number) else { return };
-        let is_completed = release.outcome == Outcome::Unfinished && outcome == Outcome::Applied;
+        let is_completed =
+            release.outcome == Outcome::Unfinished && matches!(outcome, Outcome::Applied | Outcome::Failed);
 
         if !is_repeated || outcome == Outcome::Ready || is_completed {
             release.outcome = outcome;

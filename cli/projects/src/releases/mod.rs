@@ -259,10 +259,18 @@ impl Releases {
 
     async fn save(&mut self, objects: &Objects, history: History) -> failure::Result<()> {
         let text = skiff_json::to_string(&history).context("encoding the history")?;
-        let stored = json!({
+        let mut stored = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": config_map_name(objects)},
             "data": {KEY: text, (version::KEY): version::CURRENT.to_string()},
         });
+
+        // Without the lock, the servers would take this command for dead.
+        if objects.is_locked()
+            && let Some((number, change)) = history.unfinished()
+        {
+            stored["data"][change.key()] = number.to_string().into();
+        }
+
         objects.apply(&stored, false).await?;
 
         self.history = history;
