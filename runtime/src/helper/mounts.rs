@@ -341,13 +341,23 @@ impl Root {
 
     /// Attaches a tree, unless that would replace the root or a part of `/proc`.
     fn attach(&self, tree: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
-        if sys::is_proc(target)? {
+        if self.is_in_own_proc(target)? {
             return Err(io::Error::other("the mount point is in /proc; choose another path"));
         }
         if self.is_root(target)? {
             return Err(io::Error::other("the mount point is the container's root; choose a path below it"));
         }
         sys::attach_tree(tree, target)
+    }
+
+    /// A volume of the host's `/` brings the host's proc file system, which is another instance and masks nothing.
+    fn is_in_own_proc(&self, target: &OwnedFd) -> io::Result<bool> {
+        if !sys::is_proc(target)? {
+            return Ok(false);
+        }
+
+        let own = fstatat(&self.fd, "proc", AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        Ok(own.st_dev == fstat(target)?.st_dev)
     }
 
     fn is_root(&self, target: &OwnedFd) -> io::Result<bool> {
