@@ -13,6 +13,9 @@ use std::ops::RangeInclusive;
 
 /// A larger Service gets no node ports, because the cluster has few.
 const NODE_PORTS_MAX: usize = 20;
+const NODE_PORT_RANGE: RangeInclusive<u64> = 30000..=32767;
+/// The share of that range that such a Service may publish.
+const OWN_NODE_PORTS_MAX: usize = 256;
 /// Each port on the loopback costs every packet of a node two rules.
 const LOOPBACK_PORTS_MAX: usize = 128;
 
@@ -94,9 +97,23 @@ fn append(list: &mut Value, port: Value) {
     }
 }
 
-fn service(context: &Context<'_>, name: &str, place: &Place, ports: Value) -> Value {
+/// A port in the range of node ports is served only as its Service's node port. The API server sees to that for a
+/// Service that gets node ports anyway.
+fn request_own_node_ports(ports: &mut Value) {
+    let is_in_range = |entry: &&mut Value| entry["port"].as_u64().is_some_and(|port| NODE_PORT_RANGE.contains(&port));
+    let entries: Vec<_> = ports.as_array_mut().into_iter().flatten().filter(is_in_range).collect();
+
+    if entries.len() <= OWN_NODE_PORTS_MAX {
+        for entry in entries {
+            entry["nodePort"] = entry["port"].clone();
+        }
+    }
+}
+
+fn service(context: &Context<'_>, name: &str, place: &Place, mut ports: Value) -> Value {
     let (suffix, mut spec) = match place {
         Place::AllNodes if ports.as_array().is_some_and(|ports| ports.len() > NODE_PORTS_MAX) => {
+            request_own_node_ports(&mut ports);
             ("ports".into(), json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false}))
         }
         Place::AllNodes => ("ports".into(), json!({"type": "LoadBalancer"})),

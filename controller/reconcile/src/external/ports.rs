@@ -177,7 +177,14 @@ fn ports_of_ingresses(view: &View) -> Vec<Port> {
 }
 
 fn grant<'v>(holders: &mut BTreeMap<Port, Holder>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
-    let requested: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
+    // The API server has already allocated the Service's node ports to it alone.
+    let entries = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let node_ports: BTreeSet<_> = entries.filter_map(|entry| entry.node_port).collect();
+    let is_own =
+        |port: &Port| NODE_PORTS.contains(&port.1) && node_ports.contains(&port.1) && !holders.contains_key(port);
+
+    let all = ports(service).into_iter().map(|port| (port.protocol, port.port));
+    let requested: Vec<Port> = all.filter(|port| !is_own(port)).collect();
     (key, service, allocate(holders, &requested, &Holder::Service(key.clone())))
 }
 

@@ -201,6 +201,10 @@ fn a_port_has_one_owner() {
         &[&port_taken("a", 30001, "the range of node ports")],
     );
 
+    let mut media = service("a", 1, 32400, &[]);
+    media["spec"]["ports"][0]["nodePort"] = 32400.into();
+    assert_balancer_plan("its own node port", vec![ready_node(), media], &[&address_update("a", &at, 32400)]);
+
     let [class, own] = own_ingress(json!({}));
     let ingresses = port_taken("a", 80, "the cluster's Ingresses");
     assert_balancer_plan(

@@ -362,6 +362,11 @@ async fn assign_ports(
         reserved.push(number);
     }
 
+    let is_load_balancer = meta::str_at(new, &["spec", "type"]) == "LoadBalancer";
+    if needs_node_ports && is_load_balancer {
+        assign_own_numbers(state, &mut ports, old_keys, &mut reserved).await?;
+    }
+
     if needs_node_ports {
         for index in 0..ports.len() {
             if meta::i64_at(&ports[index], &["nodePort"]).unwrap_or(0) != 0 {
@@ -384,11 +389,35 @@ async fn assign_ports(
     }
 
     let is_local = meta::str_at(new, &["spec", "externalTrafficPolicy"]) == "Local";
-    let is_load_balancer = meta::str_at(new, &["spec", "type"]) == "LoadBalancer";
     if is_local && is_load_balancer && meta::i64_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0 {
         new["spec"]["healthCheckNodePort"] = json!(free_port(&state.config, state, &reserved).await?);
     }
     Ok(None)
+}
+
+/// Makes each port in the range of node ports its own node port, if that is free. The nodes serve a load balancer on
+/// such a port only then, because no other Service can be allocated it.
+async fn assign_own_numbers(
+    state: &State,
+    ports: &mut [Value],
+    old_keys: &[String],
+    reserved: &mut Vec<i64>,
+) -> Result<(), Status> {
+    let (low, high) = state.config.node_port_range;
+
+    for port in ports.iter_mut().filter(|port| meta::i64_at(port, &["nodePort"]).unwrap_or(0) == 0) {
+        let number = meta::i64_at(port, &["port"]).unwrap_or(0);
+        if !(i64::from(low)..=i64::from(high)).contains(&number) || reserved.contains(&number) {
+            continue;
+        }
+
+        let key = port_key(number);
+        if old_keys.contains(&key) || state.read_key(&key, Consistency::Linearizable).await?.is_none() {
+            reserved.push(number);
+            port["nodePort"] = json!(number);
+        }
+    }
+    Ok(())
 }
 
 async fn free_port(config: &Config, state: &State, reserved: &[i64]) -> Result<i64, Status> {
