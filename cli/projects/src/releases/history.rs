@@ -213,6 +213,7 @@ mod tests {
                 Some('!') => Outcome::Failed,
                 Some('-') => Outcome::Applied,
                 Some('?') => Outcome::Unfinished,
+                Some('/') => Outcome::Partial,
                 Some('~') => Outcome::RolledBack,
                 _ => Outcome::Ready,
             };
@@ -256,6 +257,20 @@ mod tests {
     }
 
     #[test]
+    fn a_release_is_unfinished_until_another_replaces_it() {
+        for (words, expected) in [
+            ("a b!", None),
+            ("a b? c", None),
+            ("a?", Some((1, Unfinished::FirstDeploy))),
+            ("a b?", Some((2, Unfinished::Deploy))),
+            ("a b? c~ d/", Some((2, Unfinished::Deploy))),
+            ("a b a<1?", Some((3, Unfinished::Rollback))),
+        ] {
+            assert_eq!(history(words).unfinished(), expected, "{words}");
+        }
+    }
+
+    #[test]
     fn only_a_change_is_a_release() {
         let next = |words, version| history(words).next(services(version), Cause::default(), String::new());
 
@@ -292,6 +307,8 @@ mod tests {
             ("a!", Outcome::Applied, Outcome::Failed),
             ("a!", Outcome::Ready, Outcome::Ready),
             ("a?", Outcome::Applied, Outcome::Applied),
+            ("a?", Outcome::Failed, Outcome::Failed),
+            ("a?", Outcome::RolledBack, Outcome::Unfinished),
         ] {
             let mut history = history(words);
             history.set_outcome(1, outcome, true);
