@@ -2,7 +2,7 @@
 
 use crate::fields::{Fields, scalar};
 use crate::names::{dns_label, for_path};
-use crate::output::{Context, Draft, push};
+use crate::output::{Context, Draft, External, push};
 use crate::unsupported;
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::{Map, Value, json};
@@ -90,8 +90,11 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
     if let Some(external) = external {
         name = dns_label(&own_name.or_else(|| scalar(external.get("name")?)).unwrap_or(source));
         let kind = if is_secret { "Secret" } else { "ConfigMap" };
-        context
-            .warn(format!("{} is external, so create the {kind} {name} with the key {}", definition.path, file.path));
+        let external = External { path: definition.path.clone(), kind, name: name.clone(), key: file.path.clone() };
+        if context.settings.prints_manifests {
+            context.warn(external.advice());
+        }
+        context.result.externals.insert(external);
     } else if let Some(variable) = definition.text("environment")? {
         let value = context.project.variables.values.get(&variable);
         file.content =

@@ -63,7 +63,7 @@ pub use names::{
 };
 pub use one_off::OneOff;
 pub use origin::{Origin, repository_id};
-pub use output::{Acme, Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
+pub use output::{Acme, Build, Condition, Conversion, External, HOSTNAME, Image, Service, Settings};
 pub use record::{Place, Record};
 pub use sites::{SITE_ANNOTATION, has_sites, is_site};
 pub use skiff_folders::is_system_path;

@@ -148,6 +148,9 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
         context.warn(format!("{} is not supported and has no effect", options.at(key)));
     }
 
+    // The containers of `run` can join every network.
+    network.flag("attachable")?;
+
     let is_internal = network.is_set("internal")?;
     unsupported::report(context, network)?;
     Ok((peer, is_internal))

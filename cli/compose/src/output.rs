@@ -7,7 +7,7 @@ use crate::names::{PROJECT_LABEL, api_version, selector};
 use crate::record::Record;
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -93,6 +93,9 @@ pub struct Conversion {
     pub record: Record,
     /// The file or folder of this machine that each unfilled PVC is to get. Each is a path in the Compose file.
     pub fills: BTreeMap<String, PathBuf>,
+    /// Likewise for each filled PVC, which is to get the edits of its file or folder.
+    pub shipped: BTreeMap<String, PathBuf>,
+    pub externals: BTreeSet<External>,
     /// The sources of bind mounts and devices.
     pub bind_sources: Vec<PathBuf>,
     /// The PVCs of volumes with a `name`, which Docker would share between projects.
@@ -118,6 +121,23 @@ pub struct Service {
     pub mounted_image_volumes: Vec<String>,
     /// Whether a failed update returns to the previous release.
     pub rolls_back: bool,
+}
+
+/// An entry of a Secret or ConfigMap that the user creates.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct External {
+    /// Its place in the Compose file.
+    pub path: String,
+    pub kind: &'static str,
+    pub name: String,
+    pub key: String,
+}
+
+impl External {
+    pub fn advice(&self) -> String {
+        let External { path, kind, name, key } = self;
+        format!("{path} is external, so create the {kind} {name} with the key {key}")
+    }
 }
 
 /// The image of one service.

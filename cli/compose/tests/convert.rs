@@ -665,3 +665,23 @@ fn host_names_reach_the_pod() {
         assert!(conversion.warnings.is_empty(), "{keys}: {:?}", conversion.warnings);
     }
 }
+
+#[test]
+fn a_swarm_stack_gets_no_warning_about_keys_that_apply() {
+    let router =
+        ["traefik.http.routers.r.rule=Host(`a.example`)", "traefik.http.services.r.loadbalancer.server.port=80"];
+    let services = json!({
+        "a": {"image": "i", "deploy": {"labels": router}, "secrets": ["token"]},
+        "b": {"image": "i", "deploy": {"labels": ["traefik.enable=false"]}},
+        "c": {"image": "i", "labels": ["traefik.http.middlewares.m.stripprefix.prefixes=/x"]},
+        "d": {"image": "i", "deploy": {"labels": ["team=shop"]}},
+    });
+    let networks = json!({"default": {"driver": "overlay", "attachable": true}});
+    let text =
+        json!({"services": services, "networks": networks, "secrets": {"token": {"external": true}}}).to_string();
+    let settings = Settings { record: Record { has_ingresses: true, ..Record::default() }, ..Settings::default() };
+
+    let conversion = with_settings(&[("compose.yaml", text.as_bytes())], settings).unwrap();
+    assert_eq!(conversion.warnings, ["services.d.deploy.labels is not supported and has no effect"]);
+    assert_eq!(conversion.externals.len(), 1);
+}

@@ -49,6 +49,14 @@ pub fn with_label_files(project: &Project) -> anyhow::Result<Project> {
     Ok(labelled)
 }
 
+/// Takes the `labels` of a service or of its `deploy`, if they are meant for Traefik.
+fn take_labels(section: &mut skiff_json::Map) {
+    let found = section.get("labels").map(labels).unwrap_or_default();
+    if found.keys().any(|key| key.starts_with("traefik.")) {
+        section.shift_remove("labels");
+    }
+}
+
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let mut service_labels = labels(&draft.fields.rest.get("deploy").unwrap_or(&Value::Null)["labels"]);
     service_labels.extend(draft.fields.rest.get("labels").map(labels).unwrap_or_default());
@@ -67,14 +75,26 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         return Ok(());
     }
 
-    if routers.is_empty()
-        || service_labels.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("false"))
-    {
+    // Labels without a router may define the middlewares of other services.
+    take_labels(&mut draft.fields.rest);
+    if let Some(deploy) = draft.fields.rest.get_mut("deploy").and_then(Value::as_object_mut) {
+        take_labels(deploy);
+    }
+
+    if service_labels.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
         return Ok(());
     }
-    draft.fields.take("labels");
     for key in service_labels.keys().filter(|key| key.starts_with("traefik.tcp.") || key.starts_with("traefik.udp.")) {
         context.warn(format!("{}.{key} is not supported and has no effect", draft.fields.at("labels")));
+    }
+
+    if routers.is_empty() {
+        if !service_labels.keys().any(|key| key.starts_with("traefik.http.middlewares."))
+            && service_labels.keys().any(|key| key.starts_with("traefik."))
+        {
+            context.warn(format!("{} has no HTTP router, so it gets no Ingress", draft.fields.path));
+        }
+        return Ok(());
     }
 
     let mut routes = BTreeMap::<Match, Route>::new();

@@ -1,5 +1,6 @@
 //! Works out what `up` would change, and rejects a state that cannot run before anything stops.
 
+mod externals;
 mod obstacles;
 mod scheduling;
 pub mod stale;
@@ -61,11 +62,13 @@ impl Plan {
         let mut plan = Plan::default();
         let wanted: Vec<_> = conversion.objects().filter(|object| meta::kind(object) != "Namespace").collect();
         let checks = stream::iter(&wanted).map(|object| differs(objects, survey, object)).buffered(REQUESTS_MAX);
-        let (results, taken_ports, taken_hosts) = tokio::join!(
+        let (results, taken_ports, taken_hosts, warned) = tokio::join!(
             checks.collect::<Vec<_>>(),
             ports::conflicts(objects, survey, conversion),
-            sites::conflicts(objects, survey, conversion)
+            sites::conflicts(objects, survey, conversion),
+            externals::warn_of_missing(objects, conversion)
         );
+        warned?;
         for (object, result) in wanted.iter().zip(results) {
             match result {
                 Ok(true) => plan.changed.push(object.describe()),
