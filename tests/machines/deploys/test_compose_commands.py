@@ -118,5 +118,12 @@ def test_an_interrupted_kill_leaves_the_restart_policy(bench):
 
     assert kill.returncode == 130
     assert pod()["metadata"]["annotations"] == before
+
+    with network_of(bench.pid), subprocess.Popen(command, env=environment) as kill:
+        wait_until("the policy is held", lambda: pod()["metadata"]["annotations"] != before)
+        kill.kill()
+
+    project("up")
+    assert pod()["metadata"]["annotations"] == before
     project("kill", "--signal=USR1")
     wait_until("it restarts", lambda: pod()["status"]["containerStatuses"][0]["restartCount"])

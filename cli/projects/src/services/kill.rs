@@ -1,15 +1,14 @@
 //! Sends a signal to containers. As in Docker, a service that it ends is not restarted.
 
+use super::held;
 use super::lifecycle::{self, StopOptions};
 use crate::cluster::objects::Objects;
 use crate::cluster::waiting::{Waiting, watch_until};
 use crate::containers::{self, Container, built_in};
 use skiff_client::kinds::ResourceExt as _;
 use skiff_console::signals::{hung_up, interrupted};
-use skiff_json::{Value, json};
-use skiff_operations::failure::if_found;
+use skiff_json::Value;
 use skiff_routes::exec::BuiltIn;
-use skiff_types::compose::RESTART;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -107,13 +106,8 @@ async fn end(objects: &Objects, running: &[Container], options: KillOptions) -> 
 /// Keeps the nodes from restarting these containers before their services are stopped, or with `false` reverts that.
 async fn set_restart_policies(objects: &Objects, containers: &[Container], holds: bool) -> anyhow::Result<()> {
     for of_pod in containers.chunk_by(|a, b| a.pod.uid() == b.pod.uid()) {
-        let pod = &*of_pod[0].pod;
-        let original = pod.annotation(RESTART).map(str::to_owned);
-        // The first entry for a container counts.
-        let held = of_pod.iter().map(|container| format!("{}=no", container.service)).chain(original.clone());
-        let policies = if holds { Some(held.collect::<Vec<_>>().join(",")) } else { original };
-
-        if_found(objects.merge(pod, &json!({"metadata": {"annotations": {RESTART: policies}}})).await)?;
+        let names: Vec<_> = of_pod.iter().map(|container| container.service.as_str()).collect();
+        held::set(objects, &of_pod[0].pod, if holds { &names } else { &[] }).await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Stops, starts and restarts services, which changes whether they run, but not their settings.
 
 use super::order::{in_stages, select};
-use super::{in_place, previous_nodes};
+use super::{held, in_place, previous_nodes};
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use crate::cluster::pod_spec::ServiceSpec as _;
@@ -76,6 +76,7 @@ pub async fn restart_containers(
     let mut is_done = !workload.is_job() && !workload.is_stopped();
     for pod in pods.iter().filter(|pod| pod.service() == workload.service()) {
         is_done = is_done && in_place::restart(objects, pod, &is_wanted, timeout).await?;
+        held::release_leftovers(objects, pod).await?;
     }
     if is_done {
         return Ok(());
@@ -242,6 +243,7 @@ pub async fn replace_exited(objects: &Objects, workload: &Workload, pods: &[Pod]
         if !in_place::restart(objects, pod, |container| container.final_exit_code().is_some(), Some(0)).await? {
             objects.delete(pod).await?;
         }
+        held::release_leftovers(objects, pod).await?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 pub mod attached;
 pub mod ended;
+mod held;
 pub mod in_place;
 pub mod kill;
 pub mod lifecycle;
