@@ -162,10 +162,7 @@ impl Request<'_> {
                     self.outermost_in(context, claim).fill_again(context, claim);
                 }
                 if settings.claims.contains_key(claim) {
-                    context.warn(format!(
-                        "the data of {shown} stays in the PVC {claim}, which does not follow this folder; `skiff compose cp` \
-                         copies files"
-                    ));
+                    self.outermost_in(context, claim).ship_edits(context, claim);
                 }
             }
             Place::Node(node) => {
@@ -210,9 +207,8 @@ impl Request<'_> {
             .unwrap_or(*self)
     }
 
-    /// A PVC that was deleted or only partly filled gets the source's content again, unless the source is only a part
-    /// of it.
-    fn fill_again(&self, context: &mut Context<'_>, claim: &str) {
+    /// Whether the source is on this machine, and stands for a whole PVC rather than a part of one.
+    fn may_upload(&self, context: &Context<'_>) -> bool {
         let recorded_source = self.recorded(context).map_or_else(|| self.source.to_owned(), |bind| bind.source);
         let is_above = |other: &Bind| {
             other.source != recorded_source && recorded_source.starts_with(&other.source) && other.place != Place::Copy
@@ -221,7 +217,22 @@ impl Request<'_> {
         let is_local = self.is_of_project(context)
             || (self.is_written(context) && !self.needs_node && context.settings.node.is_none());
 
-        if is_local && !is_part && has_content(self.source) {
+        is_local && !is_part && has_content(self.source)
+    }
+
+    fn ship_edits(&self, context: &mut Context<'_>, claim: &str) {
+        let relation = if self.may_upload(context) && context.settings.restraint.is_none() {
+            context.result.shipped.insert(claim.to_owned(), self.source.to_owned());
+            "gets your edits only while no service has changed those files"
+        } else {
+            "does not follow this folder; `skiff compose cp` copies files"
+        };
+        context.warn(format!("the data of {} stays in the PVC {claim}, which {relation}", self.source.display()));
+    }
+
+    /// A PVC that was deleted or only partly filled gets the source's content again.
+    fn fill_again(&self, context: &mut Context<'_>, claim: &str) {
+        if self.may_upload(context) {
             self.fill(context, claim);
         } else if context.settings.claims.contains_key(claim) && !context.result.fills.contains_key(claim) {
             context.result.missing.push(format!(

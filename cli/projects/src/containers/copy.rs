@@ -3,6 +3,7 @@
 use super::container::Container;
 use super::exec;
 use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::ServiceSpec as _;
 use anyhow::Context as _;
 use skiff_operations::exec::Input;
 use std::fs::File;
@@ -123,5 +124,18 @@ pub async fn upload_to(
     let is_into = is_folder || (path.ends_with('/') && !Path::new(source).is_dir());
 
     let (dir, name) = if is_into { (path, split(source).1) } else { split(path) };
+
+    // tar would have to remove a mount point to replace it.
+    let target = Path::new(dir).join(name);
+    let mounts = container.pod.spec_of(&container.service).and_then(|spec| spec.volume_mounts.as_deref());
+    let mount = mounts.unwrap_or_default().iter().find(|mount| Path::new(&mount.mount_path) == target);
+    if let Some(mount) = mount
+        && Path::new(source).is_file()
+    {
+        let content = Box::new(File::open(source).with_context(|| format!("reading {source}"))?);
+        let command = ["sh", "-c", r#"cat >"$0""#, &mount.mount_path];
+        return exec::check(objects, container, &command, content, &mut io::stderr()).await;
+    }
+
     upload(objects, container, Path::new(source), dir, name, keeps_owners).await
 }

@@ -15,7 +15,7 @@ use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
 use crate::releases::{Cause, Releases};
 use crate::services::lifecycle;
-use crate::volumes::{earlier, fill};
+use crate::volumes::{earlier, edits, fill};
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
 use skiff_compose::{Conversion, OneOff, Project, Service, Settings, copies, dns_label, pins};
@@ -159,6 +159,7 @@ impl<'a> Deployment<'a> {
             objects.apply(claim, false).await?;
         }
         fill::from_folders(objects, &mut survey, &conversion, progress).await.context("no service was changed")?;
+        edits::ship(objects, &conversion, progress).await.context("no service was changed")?;
 
         let cause = Cause { user, commit, rollback_to: None };
         let waiting = options.waiting;

@@ -6,7 +6,7 @@ use crate::cluster::workload::Workload;
 use crate::containers::{Container, copy, exec, helper};
 use crate::project::survey::Survey;
 use anyhow::{Context as _, bail};
-use skiff_client::kinds::PodSpecExt as _;
+use skiff_client::kinds::{PodExt as _, PodSpecExt as _};
 use skiff_compose::Conversion;
 use skiff_console::progress::ProgressArgs;
 use skiff_json::json;
@@ -26,9 +26,7 @@ pub async fn from_folders(
     progress: ProgressArgs,
 ) -> anyhow::Result<()> {
     for (claim, source) in &conversion.fills {
-        let mut workloads = conversion.objects().filter_map(Workload::read);
-        let user = workloads.find(|workload| workload.claim_names().any(|name| name == claim));
-        let Some(workload) = user else { continue };
+        let Some(workload) = user_of(conversion, claim) else { continue };
 
         let about = format!("copying {} to the volume {claim}", source.display());
         let _step = progress.step(&about);
@@ -42,20 +40,36 @@ pub async fn from_folders(
     Ok(())
 }
 
+/// A workload that mounts the claim.
+pub fn user_of(conversion: &Conversion, claim: &str) -> Option<Workload> {
+    conversion.objects().filter_map(Workload::read).find(|workload| workload.claim_names().any(|name| name == claim))
+}
+
 /// Runs `copy` in a pod that mounts the claim on a node where the workload can run, and syncs the result.
-pub async fn with_volume(
+pub async fn with_volume<T>(
     objects: &Objects,
     workload: &Workload,
     claim: &str,
-    copy: impl AsyncFn(&Container) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    copy: impl AsyncFn(&Container) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let main_container = workload.containers().first().context("the service has no container")?;
+    // A volume that is attached to one node at a time is available only beside its user.
+    let pods = objects.pods().await?;
+    let mut users = pods.iter().filter(|pod| pod.is_ready() && pod.claim_names().any(|name| name == claim));
+    let node = users.find_map(|pod| pod.node_name());
+
     for image in [image_of(main_container), FALLBACK_IMAGE] {
         let mut pod = helper::pod(objects, image, &IDLE);
         pod["spec"]["nodeSelector"] = json!(workload.node_selector());
         let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         pod["spec"]["volumes"] = workload.claim_names().map(volume).collect();
         pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": claim, "mountPath": MOUNT_POINT}]);
+
+        if let Some(node) = node {
+            pod["spec"]["nodeName"] = node.into();
+            pod["spec"]["nodeSelector"] = json!({});
+            pod["spec"]["volumes"] = json!([volume(claim)]);
+        }
 
         // Only root can keep the owners. Where that is denied, the files belong to the service's user.
         let mut as_root = pod.clone();
@@ -66,19 +80,19 @@ pub async fn with_volume(
             pod["spec"]["containers"][0]["securityContext"]["runAsUser"] = user.into();
         }
 
-        let is_done = helper::with_pod(objects, &pod, async |helper| {
+        let attempt = helper::with_pod(objects, &pod, async |helper| {
             let shell = async |script: &str| {
                 exec::check(objects, &helper, &["sh", "-c", script], Box::new(io::empty()), &mut io::sink()).await
             };
             if shell("command -v tar && command -v sync").await.is_err() {
-                return Ok(false);
+                return Ok(None);
             }
-            copy(&helper).await?;
+            let result = copy(&helper).await?;
             shell(&format!("sync -f {MOUNT_POINT} 2>/dev/null || sync")).await?;
-            Ok(true)
+            Ok(Some(result))
         });
-        if is_done.await? {
-            return Ok(());
+        if let Some(result) = attempt.await? {
+            return Ok(result);
         }
     }
     bail!("neither the service's image nor {FALLBACK_IMAGE} can run `sh` and `tar`")

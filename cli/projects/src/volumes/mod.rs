@@ -2,6 +2,8 @@
 
 pub mod claims;
 pub mod earlier;
+pub mod edits;
 pub mod fill;
 pub mod removal;
+mod shipped;
 pub mod writers;
