@@ -50,7 +50,7 @@ impl Mount<'_> {
         let Some(workload) = fill::user_of(conversion, self.claim) else { return Ok(()) };
         let Some(local) = self.read_local() else { return Ok(()) };
         if conversion.fills.contains_key(self.claim) {
-            return self.save(&Shipped { copied: local.clone(), seen: local }).await;
+            return self.save(&Shipped::of(local)).await;
         }
 
         let before = self.load().await?;
@@ -68,21 +68,16 @@ impl Mount<'_> {
         }
 
         let _step = progress.step(format!("comparing {} with the volume {}", self.source.display(), self.claim));
-        let update = async |helper: &Container| self.update(helper, &before, &local, progress).await;
-        let is_current = match fill::with_volume(self.objects, &workload, self.claim, update).await {
+        let update = async |helper: &Container| self.update(helper, before.clone(), &local, progress).await;
+        let after = match fill::with_volume(self.objects, &workload, self.claim, update).await {
             // Nothing shows that the files were edited, so the command goes on.
             Err(error) if before.seen.is_empty() => {
                 self.warn(&format!("{error:#}"));
-                false
+                Shipped::default()
             }
             result => result?,
         };
-
-        let mut copied = before.copied;
-        if is_current {
-            copied.extend(local.clone());
-        }
-        self.save(&Shipped { copied, seen: local }).await
+        self.save(&Shipped { seen: local, ..after }).await
     }
 
     fn read_local(&self) -> Option<Files> {
@@ -95,19 +90,19 @@ impl Mount<'_> {
         None
     }
 
-    /// Returns whether the volume has all edits now.
+    /// Returns the volume's new state.
     async fn update(
         &self,
         helper: &Container,
-        before: &Shipped,
+        mut state: Shipped,
         local: &Files,
         progress: ProgressArgs,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<Shipped> {
         let archive_bytes_max = 2 * BYTES_MAX;
         let is_small = format!("set -- $(du -sk {MOUNT_POINT}); [ ${{1:-0}} -le {} ]", archive_bytes_max >> 10);
         if !exec::succeeds(self.objects, helper, &["sh", "-c", &is_small]).await? {
             self.warn("a service has filled it with data");
-            return Ok(false);
+            return Ok(state);
         }
 
         let volume = match copy::download(self.objects, helper, MOUNT_POINT, ".", archive_bytes_max).await {
@@ -115,14 +110,16 @@ impl Mount<'_> {
             // tar fails if a service writes meanwhile.
             Err(error) => {
                 self.warn(&format!("{error:#}"));
-                return Ok(false);
+                return Ok(state);
             }
         };
-        let names = match before.decide(local, &volume, self.source.is_dir()) {
+
+        state.note_fetched(local, &volume);
+        let names = match state.decide(local, &volume, self.source.is_dir()) {
             Decision::Copy(names) => names,
             Decision::Keep(name) => {
                 self.warn(&format!("{name} could replace or mix with a service's data"));
-                return Ok(false);
+                return Ok(state);
             }
         };
 
@@ -132,7 +129,9 @@ impl Mount<'_> {
         if !names.is_empty() && !progress.quiet {
             eprintln!("copied the edits of {}; a program may need a restart to read them", self.source.display());
         }
-        Ok(true)
+
+        state.copied.extend(local.clone());
+        Ok(state)
     }
 
     async fn write(&self, helper: &Container, names: &[&str]) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use skiff_compose::hash;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -30,13 +30,15 @@ impl Content {
 }
 
 /// What earlier commands have done with a volume.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shipped {
     /// The files that it has received.
     pub copied: Files,
     /// The source at the last command. If it was not copied then, the user may have done that.
     pub seen: Files,
+    /// The files that seem to have come from the volume to the source. They remain a service's data.
+    pub fetched: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -47,11 +49,29 @@ pub enum Decision<'f> {
 }
 
 impl Shipped {
+    /// The state of a volume that has just been filled.
+    pub fn of(files: Files) -> Shipped {
+        Shipped { copied: files.clone(), seen: files, fetched: BTreeSet::new() }
+    }
+
+    /// Notes the files that have the same new content on both sides. If nothing is known of the volume's past, its
+    /// text counts as shipped.
+    pub fn note_fetched(&mut self, local: &Files, volume: &Files) {
+        for (name, content) in local.iter().filter(|(name, content)| volume.get(*name) == Some(content)) {
+            let is_known = [self.copied.get(name), self.seen.get(name)].contains(&Some(content));
+            let is_presumed = self.seen.is_empty() && content.is_text;
+            if !is_known && !is_presumed {
+                self.fetched.insert(name.clone());
+            }
+        }
+    }
+
     /// Copies all edits or none, because the files of a database only work together.
     pub fn decide<'f>(&self, local: &'f Files, volume: &Files, is_folder: bool) -> Decision<'f> {
         let is_unwritten = |name: &String| {
-            volume.get(name) == self.copied.get(name)
-                || volume.get(name).is_some_and(|found| [self.seen.get(name), local.get(name)].contains(&Some(found)))
+            let found = volume.get(name);
+            let is_users = found.is_some() && [self.seen.get(name), local.get(name)].contains(&found);
+            (found == self.copied.get(name) || is_users) && !self.fetched.contains(name)
         };
         // A database that is mounted as one file has its journal outside the volume.
         let may_have_data = !is_folder || !volume.keys().all(is_unwritten);
@@ -142,11 +162,20 @@ mod tests {
             ("an interrupted copy", "a1 b1", "a1 b1", "a2 b2", "a2 b1", copy(&["b"])),
             ("an unknown past", "", "", "a2", "a1", Decision::Keep("a")),
         ] {
-            let shipped = Shipped { copied: files(copied), seen: files(seen) };
+            let shipped = Shipped { copied: files(copied), seen: files(seen), ..Shipped::default() };
             assert_eq!(shipped.decide(&files(local), &files(volume), true), expected, "{case}");
         }
 
-        let database = Shipped { copied: files("a#1"), seen: files("a#1") };
+        let database = Shipped::of(files("a#1"));
         assert_eq!(database.decide(&files("a#2"), &files("a#1"), false), Decision::Keep("a"));
+    }
+
+    #[test]
+    fn data_that_was_downloaded_is_not_replaced_from_another_checkout() {
+        let mut shipped = Shipped::of(files("a1"));
+        shipped.note_fetched(&files("a9"), &files("a9"));
+
+        let later = Shipped { fetched: shipped.fetched, ..Shipped::of(files("a9")) };
+        assert_eq!(later.decide(&files("a1"), &files("a9"), true), Decision::Keep("a"));
     }
 }
