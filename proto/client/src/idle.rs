@@ -1,8 +1,8 @@
-//! A pool of connections that have completed a request.
+//! A pool of connections that are ready for a request.
 
 use bytes::Bytes;
 use http_body_util::Full;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// An older connection may have been closed.
@@ -14,10 +14,18 @@ pub type Sender = hyper::client::conn::http1::SendRequest<Full<Bytes>>;
 pub struct IdleConnections(Mutex<Vec<(Instant, Sender)>>);
 
 impl IdleConnections {
-    pub fn take(&self) -> Option<Sender> {
+    fn usable(&self) -> MutexGuard<'_, Vec<(Instant, Sender)>> {
         let mut idle = self.0.lock();
         idle.retain(|(since, sender)| since.elapsed() < IDLE_MAX && !sender.is_closed());
-        idle.pop().map(|(_, sender)| sender)
+        idle
+    }
+
+    pub fn count(&self) -> usize {
+        self.usable().len()
+    }
+
+    pub fn take(&self) -> Option<Sender> {
+        self.usable().pop().map(|(_, sender)| sender)
     }
 
     pub fn put(&self, sender: Sender) {

@@ -8,6 +8,7 @@ use crate::response::{check_response, json_or_text, response_bytes, response_err
 use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Incoming};
 use skiff_json::Value;
@@ -21,6 +22,29 @@ impl Api {
     /// Opens a persistent connection for sequential requests.
     pub async fn open_connection(&self) -> Result<ApiConnection> {
         Ok(ApiConnection { api: self.clone(), sender: self.sender().await? })
+    }
+
+    /// Fills the pool of a client that reuses connections in the background, so that `count` concurrent requests need
+    /// not wait for handshakes. It returns once one connection is open.
+    pub async fn connect_ahead(&self, count: usize) -> Result<()> {
+        let Some(idle) = &self.idle else { return Ok(()) };
+        let open = idle.count();
+
+        let connect = |_| {
+            let api = self.clone();
+            let idle = idle.clone();
+            tokio::spawn(async move { api.sender().await.map(|sender| idle.put(sender)) })
+        };
+        let mut attempts: FuturesUnordered<_> = (open..count).map(connect).collect();
+
+        // After a failure in the background, a request connects by itself and reports its own error.
+        let mut last = Ok(());
+        while idle.count() == 0
+            && let Some(attempt) = attempts.next().await
+        {
+            last = attempt.context("connecting to the API").map_err(Error::Unreachable)?;
+        }
+        last
     }
 
     async fn sender(&self) -> Result<Sender> {
@@ -78,6 +102,15 @@ impl Api {
     /// Streams a response body of media type `accept`. A failure Status becomes an error.
     pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming> {
         let request = self.request_builder("GET", path, accept).body(Full::new(Bytes::new()))?;
+
+        // If the server has closed that connection, the request is repeated on a new one.
+        if let Some(mut reused) = self.idle.as_ref().and_then(|idle| idle.take())
+            && reused.ready().await.is_ok()
+            && let Ok(response) = reused.send_request(request.clone()).await
+        {
+            return Ok(check_response(response).await?.into_body());
+        }
+
         let response = self.sender().await?.send_request(request).await?;
         Ok(check_response(response).await?.into_body())
     }

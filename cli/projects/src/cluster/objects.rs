@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// How many requests are sent at once.
 pub const REQUESTS_MAX: usize = 8;
+/// About how many requests read the project at once, as soon as it is locked.
+const SURVEY_REQUESTS: usize = 18;
 /// How long a new namespace may lack its ServiceAccount.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,6 +44,8 @@ impl Objects {
 
     /// Waits until no other command changes the project. Returns false if its namespace does not exist.
     pub async fn lock(&self, holder: String, wait_max: Duration) -> anyhow::Result<bool> {
+        self.api.connect_ahead(SURVEY_REQUESTS).await?;
+
         match Lock::acquire(&self.api, &self.project, holder, wait_max).await {
             Ok(lock) => *self.lock.borrow_mut() = Some(Rc::new(lock)),
             Err(error) if error.is_not_found() => return Ok(false),

@@ -34,10 +34,13 @@ pub async fn problems(
     };
     let needs = running.iter().flat_map(|workload| needs_of_template(namespace, &workload.template));
     let mut view = View::default();
-    load_needs(&objects.api, &mut view, needs.filter(|need| !is_deployed(need)).collect()).await?;
+    let needs = needs.filter(|need| !is_deployed(need)).collect();
 
     let quotas = objects.api.dynamic("v1", "resourcequotas", namespace);
-    let quotas = quotas.list(&Selector::ALL).await.if_permitted()?.unwrap_or_default();
+    let everything = Selector::ALL;
+    let (loaded, quotas) = tokio::join!(load_needs(&objects.api, &mut view, needs), quotas.list(&everything));
+    loaded?;
+    let quotas = quotas.if_permitted()?.unwrap_or_default();
     let leaving: Vec<_> = replaced.iter().map(|pod| json!(pod)).collect();
 
     let problem = |workload: &&Workload| {

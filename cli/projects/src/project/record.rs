@@ -20,12 +20,22 @@ pub struct StoredRecord {
 impl StoredRecord {
     /// Reads the record, or derives the first one from the project's live workloads.
     pub async fn load(objects: &Objects, live: &[Workload]) -> failure::Result<StoredRecord> {
+        StoredRecord::of(StoredRecord::fetch(objects).await?, live)
+    }
+
+    /// The record's ConfigMap, which has no resourceVersion if it is yet to be created.
+    pub async fn fetch(objects: &Objects) -> failure::Result<Value> {
         // It lacks the project's label, with which earlier releases would delete it.
         let name = Record::name(&objects.project);
         let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-        let Some(object) = objects.get(&new).await? else {
-            return Ok(StoredRecord { record: adopt(live), object: new });
-        };
+        Ok(objects.get(&new).await?.unwrap_or(new))
+    }
+
+    /// Like [`StoredRecord::load`], with the result of [`StoredRecord::fetch`].
+    pub fn of(object: Value, live: &[Workload]) -> failure::Result<StoredRecord> {
+        if meta::resource_version(&object).is_empty() {
+            return Ok(StoredRecord { record: adopt(live), object });
+        }
 
         let mut record = Record::read(&object)?;
         record.follow_mounts(&Vec::from_iter(live.iter().flat_map(|workload| workload.host_paths())));

@@ -69,8 +69,9 @@ impl Survey {
         let everything = Selector::ALL;
         let namespaces = objects.api.all::<Namespace>();
         let name = &objects.api.namespace;
-        let (live, claim_objects, nodes, restraint, namespace) = tokio::try_join!(
+        let (live, record, claim_objects, nodes, restraint, namespace) = tokio::try_join!(
             objects.list(&kinds),
+            StoredRecord::fetch(objects),
             objects.select(CLAIM, &everything),
             objects.in_cluster::<Node>(""),
             lineage::restraint(objects),
@@ -85,7 +86,7 @@ impl Survey {
         let workloads = Workload::all(&live);
         Ok(Survey {
             claim_nodes: volumes.iter().filter_map(|volume| claim_and_node(volume, &objects.api.namespace)).collect(),
-            stored: StoredRecord::load(objects, &workloads).await?,
+            stored: StoredRecord::of(record, &workloads)?,
             lacks_namespace: matches!(namespace, Some(None)),
             allows_host_access: level.is_none_or(|level| level == "privileged"),
             live,

@@ -54,6 +54,10 @@ impl Lock {
         });
         let lock = Lock { renewal: tokio::spawn(ticket.clone().renew_forever()), ticket };
 
+        if lock.ticket.start_queue().await? {
+            return Ok(lock);
+        }
+
         let begun = Instant::now();
         let mut watch = lock.ticket.config_maps.watch_one(&lock.ticket.name);
         let mut sightings = Sightings::default();
@@ -113,7 +117,20 @@ impl Drop for Lock {
     }
 }
 
+async fn in_time<T>(requests: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(UPDATE_TIMEOUT, requests).await.context("the API server does not respond").map_err(Error::Unreachable)?
+}
+
 impl Ticket {
+    /// Takes a free lock with one request. Returns false if there may be a queue already.
+    async fn start_queue(&self) -> Result<bool, Error> {
+        match in_time(self.write(None, std::slice::from_ref(&self.entry))).await {
+            // A quota that the present queue has filled rejects the request first.
+            Err(Error::AlreadyExists(_) | Error::Conflict(_) | Error::Forbidden(_)) => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+
     /// Joins the queue, or moves up in it. Returns its first entry.
     async fn advance(&self, sightings: &mut Sightings) -> Result<Entry, Error> {
         let poller = Poller::new(RETRY_INTERVAL, OUTAGE_MAX);
@@ -176,10 +193,7 @@ impl Ticket {
                 }
             }
         };
-        timeout(UPDATE_TIMEOUT, attempts)
-            .await
-            .context("the API server does not respond")
-            .map_err(Error::Unreachable)?
+        in_time(attempts).await
     }
 
     async fn write(&self, stored: Option<&ConfigMap>, queue: &[Entry]) -> Result<(), Error> {
