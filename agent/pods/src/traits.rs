@@ -166,6 +166,7 @@ pub trait ImageSource: Send + Sync + 'static {
     /// Ensures that an image is present. `pull_configs` are the Docker configurations from pull secrets, in order.
     fn ensure(
         &self,
+        namespace: String,
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,

@@ -70,6 +70,7 @@ pub async fn fetch_unpacked(
     record: &pb::ImageRecord,
     meter: &ProgressMeter<'_>,
 ) -> anyhow::Result<ImageRecord> {
+    let store = &if record.is_private { store.private_to(&record.namespace) } else { store.clone() };
     let write_guard = store.writing();
     let architecture = store.architecture();
     // An older server reports an index without identifying the manifest blob, so all blobs are fetched.
@@ -108,6 +109,7 @@ fn request(record: &pb::ImageRecord, architecture: &str, is_wanted: impl Fn(&Dig
         reference: record.reference.clone(),
         have: skipped.cloned().collect(),
         architecture: architecture.to_owned(),
+        namespace: record.namespace.clone(),
     }
 }
 

@@ -23,6 +23,14 @@ pub static REMOVE: Route<String, ImageRecord> = Route::post("/skiff/admin/images
 /// Responds with one [`PullEvent`] per line. It needs `create` in the whole cluster, because the server uses its own
 /// network and credentials.
 pub static PULL: Route<Pull, Stream> = Route::post("/skiff/admin/images/pull").needs(Right::PerQuery);
+/// Copies an image from its registry for one namespace, and responds like [`PULL`]. It needs `create` on pods and on
+/// images there.
+pub static COPY: Route<CopyRequest, Stream> = Route::post("/skiff/admin/images/copy").needs(Right::PerQuery);
+/// Returns the settings of those images that a namespace's pods would get from the cluster, by reference. It needs
+/// `create` on pods there, because such a pod can report the same.
+pub static INSPECT: Route<Inspect, BTreeMap<String, Inspected>> =
+    Route::post("/skiff/admin/images/inspect").needs(Right::PerQuery);
+
 /// Returns the images of each server that no other running server has.
 pub static UNCOPIED: Route<(), ByServer> = Route::get("/skiff/admin/uncopied-images").lenient();
 
@@ -105,4 +113,49 @@ pub enum PullEvent {
     },
     Pulled(ImageRecord),
     Failed(String),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyRequest {
+    pub namespace: String,
+    pub pull: Pull,
+}
+
+/// A server's request to a node for [`COPY`]. The response is an OCI archive.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Download {
+    pub namespace: String,
+    pub reference: String,
+    /// With one login each.
+    pub docker_configs: Vec<String>,
+    pub architectures: BTreeSet<String>,
+    /// The blobs that the archive omits.
+    pub held: BTreeSet<String>,
+}
+
+impl Download {
+    /// In the node's administration API.
+    pub const PATH: &str = "/images/download";
+    /// The response header that is `false` if no login was used.
+    pub const IS_PRIVATE: &str = "skiff-private";
+    /// The response header with the size of the blobs.
+    pub const BYTES: &str = "skiff-bytes";
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inspect {
+    pub namespace: String,
+    pub references: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inspected {
+    /// The digest to pin it to.
+    pub digest: String,
+    /// The `Id`, and the fields of its configuration that Compose needs.
+    pub settings: skiff_json::Value,
 }

@@ -8,6 +8,9 @@ use crate::error::{Error, Result};
 use std::fmt;
 
 const DEFAULT_REGISTRY: &str = "docker.io";
+const CLUSTER_REGISTRY: &str = "skiff.local";
+/// The dot keeps it apart from the names of services.
+const COPIES: &str = "copied.from";
 
 /// A full image name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +87,18 @@ impl ImageName {
     pub fn without_library(&self) -> Option<ImageName> {
         let short_name = self.repository.strip_prefix("library/").filter(|short_name| !short_name.contains('/'))?;
         (self.registry == DEFAULT_REGISTRY).then(|| ImageName { repository: short_name.into(), ..self.clone() })
+    }
+
+    /// The name of a namespace's copy of this image in the cluster's registry.
+    pub fn copy_in(&self, namespace: &str) -> ImageName {
+        let host = self.registry.to_lowercase().replace(':', "_").replace(['[', ']'], "x");
+        let repository = format!("{namespace}/{COPIES}/{host}/{}", self.repository);
+        ImageName { registry: CLUSTER_REGISTRY.into(), repository, tag: None, digest: self.digest.clone() }
+    }
+
+    /// Whether it is a result of [`ImageName::copy_in`].
+    pub fn is_copy(&self) -> bool {
+        self.registry == CLUSTER_REGISTRY && self.repository.split('/').nth(1) == Some(COPIES)
     }
 
     /// Registry and repository.

@@ -17,6 +17,7 @@ pub use build::commit::ScratchDir;
 pub use build::from_files::ImageBuilder;
 pub use layer::peers::{LayerOffer, Peers};
 pub use layer::unpack::extract;
+pub use registry::copy::ImageCopy;
 pub use store::closure_cache::ManifestClosure;
 pub use store::content::{GcStats, ImageStore, Pin, WriteGuard};
 pub use store::index::{ImageRecord, LayerRecord, PullAccess};

@@ -82,6 +82,7 @@ impl ImageSource for ClusterImages {
 
     fn ensure(
         &self,
+        namespace: String,
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
@@ -93,27 +94,29 @@ impl ImageSource for ClusterImages {
         let transfers = self.transfers.clone();
 
         Box::pin(async move {
-            let resolve_local_id = || store.resolve(&image).map(|local| local.id.to_string());
+            let resolve_local_id =
+                || registry.cached(&namespace, &image, &pull_configs).map(|local| local.id.to_string());
             let should_ask_cluster = match (policy, resolve_local_id()) {
                 (PullPolicy::Never, _) => false,
-                (PullPolicy::IfNotPresent, Some(id)) => is_replaced(&link, &image, &id).await,
+                (PullPolicy::IfNotPresent, Some(id)) => is_replaced(&link, &namespace, &image, &id).await,
                 _ => true,
             };
             if !should_ask_cluster {
-                return registry.ensure(image, policy, pull_configs, progress).await;
+                return registry.ensure(namespace, image, policy, pull_configs, progress).await;
             }
 
             let transfer = transfers.lock(&image).await;
             let local_id = resolve_local_id();
             let is_usable = local_id.is_some() && policy == PullPolicy::IfNotPresent;
             let is_missing = local_id.is_none();
-            let fetch = from_cluster(&store, &link, &image, local_id, &progress).await;
+            let fetch = from_cluster(&store, &link, &namespace, &image, local_id, &progress).await;
             drop(transfer);
 
             match fetch {
                 // An image imported into the cluster needs no registry, regardless of the pull policy.
                 ClusterFetch::UpToDate | ClusterFetch::Fetched => {
-                    let ensured = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
+                    let ensured =
+                        registry.ensure(namespace, image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
                     Ok(EnsuredImage { present: matches!(fetch, ClusterFetch::UpToDate), ..ensured })
                 }
                 ClusterFetch::NotFound if is_missing && image.starts_with(CLUSTER_IMAGE_PREFIX) => {
@@ -123,7 +126,7 @@ impl ImageSource for ClusterImages {
                 ClusterFetch::Failed(error @ ImageError::NoSpace { .. }) if !is_usable => Err(error),
                 ClusterFetch::Failed(error) if image.starts_with(CLUSTER_IMAGE_PREFIX) && !is_usable => Err(error),
                 ClusterFetch::NotFound | ClusterFetch::Failed(_) => {
-                    registry.ensure(image, policy, pull_configs, progress).await
+                    registry.ensure(namespace, image, policy, pull_configs, progress).await
                 }
             }
         })
@@ -132,12 +135,12 @@ impl ImageSource for ClusterImages {
 
 /// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the
 /// image here is used.
-async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
+async fn is_replaced(link: &Link, namespace: &str, image: &str, id: &str) -> bool {
     let lookups = link
         .servers()
         .into_iter()
         .filter_map(|addr| link.shared_channel(&addr).ok())
-        .map(|channel| lookup(channel, image));
+        .map(|channel| lookup(channel, namespace, image));
     let mut lookups: FuturesUnordered<_> = lookups.collect();
 
     let first_response = async {
@@ -152,9 +155,10 @@ async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
 }
 
 /// Looks up an image on one server, for this architecture.
-async fn lookup(channel: Channel, image: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
+async fn lookup(channel: Channel, namespace: &str, image: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
     let request = pb::ImageRequest {
         reference: image.to_owned(),
+        namespace: namespace.to_owned(),
         architecture: skiff_runtime::image::architecture().to_owned(),
         ..Default::default()
     };
@@ -177,6 +181,7 @@ enum ClusterFetch {
 async fn from_cluster(
     store: &ImageStore,
     link: &Link,
+    namespace: &str,
     image: &str,
     local_id: Option<String>,
     progress: &watch::Sender<PullProgress>,
@@ -185,10 +190,14 @@ async fn from_cluster(
     let mut outcome = ClusterFetch::NotFound;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
-        let Ok(Some(stored)) = lookup(channel.clone(), image).await else { continue };
+        let Ok(Some(mut stored)) = lookup(channel.clone(), namespace, image).await else { continue };
         if local_id.as_ref() == Some(&stored.digest) {
             return ClusterFetch::UpToDate;
         }
+
+        // Another pod has pulled it with credentials, so this namespace needs a grant of its own.
+        let is_cached = store.resolve(image).is_some_and(|local| local.id.as_str() == stored.digest);
+        stored.is_private |= is_cached && stored.namespace == namespace;
 
         let Err(error) = transfer::fetch_unpacked(store, channel, &stored, &ProgressMeter::new(&report)).await else {
             return ClusterFetch::Fetched;

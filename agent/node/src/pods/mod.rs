@@ -2,6 +2,7 @@
 
 mod departing_files;
 pub(crate) mod devices;
+pub(crate) mod image_copies;
 pub(crate) mod images;
 pub(crate) mod manager;
 pub(crate) mod mirror;

@@ -38,8 +38,19 @@ impl RegistryImages {
         RegistryImages { store, pulls: ImageLocks::default() }
     }
 
+    /// The local image, if a pod of this namespace may use it without contacting a registry.
+    pub fn cached(&self, namespace: &str, image: &str, pull_configs: &[Vec<u8>]) -> Option<ImageRecord> {
+        let name = ImageName::parse(image).ok()?;
+        let record = self.store.resolve(image)?;
+
+        let is_usable =
+            record.is_granted_to(namespace) || record.is_accessible_to(&name, &credentials(pull_configs, &name));
+        is_usable.then_some(record)
+    }
+
     async fn find(
         self,
+        namespace: String,
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
@@ -47,26 +58,21 @@ impl RegistryImages {
     ) -> Result<EnsuredImage, ImageError> {
         let name = ImageName::parse(&image)
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
-        let candidates: Vec<Credentials> =
-            pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, &name)).collect();
+        let candidates = credentials(&pull_configs, &name);
 
-        let cached = self.store.resolve(&image);
-        match (policy, cached) {
-            (PullPolicy::Never, None) => return Err(ImageError::NeverPull { image }),
-            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record))
-                if record.is_accessible_to(&name, &candidates) =>
-            {
-                return Ok(ensured(record, &name, true));
+        match (policy, self.cached(&namespace, &image, &pull_configs)) {
+            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record)) => return Ok(ensured(record, &name, true)),
+            (PullPolicy::Never, None) if self.store.resolve(&image).is_none() => {
+                return Err(ImageError::NeverPull { image });
             }
             // The image was pulled with other credentials, and only the registry can authorize this pod.
-            (PullPolicy::Never, Some(_)) => return Err(ImageError::OtherCredentials { image }),
+            (PullPolicy::Never, None) => return Err(ImageError::OtherCredentials { image }),
             (PullPolicy::IfNotPresent, _) | (PullPolicy::Always, _) => {}
         }
 
         let _guard = self.pulls.lock(&image).await;
         if policy == PullPolicy::IfNotPresent
-            && let Some(record) =
-                self.store.resolve(&image).filter(|record| record.is_accessible_to(&name, &candidates))
+            && let Some(record) = self.cached(&namespace, &image, &pull_configs)
         {
             return Ok(ensured(record, &name, true));
         }
@@ -86,6 +92,10 @@ impl RegistryImages {
     }
 }
 
+fn credentials(pull_configs: &[Vec<u8>], name: &ImageName) -> Vec<Credentials> {
+    pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, name)).collect()
+}
+
 fn ensured(record: ImageRecord, name: &ImageName, present: bool) -> EnsuredImage {
     EnsuredImage {
         image_ref: record.reference_for(name),
@@ -99,12 +109,13 @@ fn ensured(record: ImageRecord, name: &ImageName, present: bool) -> EnsuredImage
 impl ImageSource for RegistryImages {
     fn ensure(
         &self,
+        namespace: String,
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
         progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
-        self.clone().find(image, policy, pull_configs, progress).boxed()
+        self.clone().find(namespace, image, policy, pull_configs, progress).boxed()
     }
 }
 

@@ -49,8 +49,16 @@ impl ImagePull<'_> {
     }
 
     async fn pull_freeing_space(&self, progress: &watch::Sender<PullProgress>) -> Result<EnsuredImage, ImageError> {
-        let ensure =
-            || self.ctx.deps.images.ensure(self.image.to_owned(), self.policy, self.configs.clone(), progress.clone());
+        let namespace = self.pod.metadata.namespace.clone().unwrap_or_default();
+        let ensure = || {
+            self.ctx.deps.images.ensure(
+                namespace.clone(),
+                self.image.to_owned(),
+                self.policy,
+                self.configs.clone(),
+                progress.clone(),
+            )
+        };
         let mut outcome = ensure().await;
         if !matches!(outcome, Err(ImageError::NoSpace { .. })) {
             return outcome;

@@ -8,12 +8,14 @@
 
 pub(crate) mod catalog;
 pub(crate) mod copies;
-mod naming;
-mod operations;
+mod inspection;
+pub(crate) mod naming;
+pub(crate) mod operations;
+pub(crate) mod outside;
 mod registry_api;
 mod replicate;
 mod retained;
-mod routes;
+pub(crate) mod routes;
 
 use crate::ServerState;
 use crate::messaging::router::Router;

@@ -16,9 +16,19 @@ fn not_found(reference: &str) -> String {
 }
 
 /// Adds images to the catalog. Returns once all reachable servers have them, so that losing this server loses no image.
-pub(super) async fn publish(
+pub(crate) async fn publish(
     server: &Arc<ServerState>,
     named: Vec<(ImageName, Digest)>,
+    entering: tokio::sync::RwLockReadGuard<'_, ()>,
+) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
+    publish_private(server, named, "", entering).await
+}
+
+/// Like [`publish`], but only the pods of `namespace` may run the images, unless that is empty.
+pub(crate) async fn publish_private(
+    server: &Arc<ServerState>,
+    named: Vec<(ImageName, Digest)>,
+    namespace: &str,
     entering: tokio::sync::RwLockReadGuard<'_, ()>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     let store = server.images.store.clone();
@@ -26,7 +36,8 @@ pub(super) async fn publish(
 
     let mut records = Vec::new();
     for (name, manifest) in named {
-        records.push(record(server, &name, &manifest).await?);
+        let record = record(server, &name, &manifest).await?;
+        records.push(pb::ImageRecord { namespace: namespace.into(), is_private: !namespace.is_empty(), ..record });
     }
 
     retained::put(server, &records).await?;
@@ -91,35 +102,70 @@ fn match_record<'r>(records: &'r [pb::ImageRecord], name: &ImageName) -> Option<
     })
 }
 
-/// Resolves a reference by tag, or by the digest of a manifest or of an index that contains it.
-async fn find(server: &ServerState, reference: &str) -> Result<Option<Digest>, NodeApiError> {
+/// The manifest or index that a reference leads to.
+pub(super) struct Resolved {
+    pub root: Digest,
+    is_private: bool,
+}
+
+impl Resolved {
+    fn of(record: &pb::ImageRecord) -> Option<Resolved> {
+        Some(Resolved { root: Digest::parse(&record.manifest).ok()?, is_private: record.is_private })
+    }
+}
+
+/// The namespace that will run an image, or `None` for a server that replicates it. An older node sends its
+/// architecture without a namespace, and gets no private image, because it would let every pod use it.
+fn user_of(request: &pb::ImageRequest) -> Option<&str> {
+    (!request.architecture.is_empty() || !request.namespace.is_empty()).then_some(&request.namespace)
+}
+
+/// Resolves a reference by tag, or by the digest of a manifest or of an index that contains it. A `namespace` also gets
+/// its own copies, but no private image of another.
+pub(super) async fn find(
+    server: &ServerState,
+    reference: &str,
+    namespace: Option<&str>,
+) -> Result<Option<Resolved>, NodeApiError> {
     let name = naming::name(server, reference).map_err(rejected)?;
-    if let Some(found) = find_by_name(server, name.clone()).await? {
+    if let Some(found) = find_by_name(server, name.clone(), namespace).await? {
+        return Ok(Some(found));
+    }
+
+    if let Some(owner) = namespace
+        && name.digest.is_some()
+        && let Some(found) = find_by_name(server, name.copy_in(owner), namespace).await?
+    {
         return Ok(Some(found));
     }
 
     match naming::by_recorded_host(&server.store, &name).await.map_err(catalog::unavailable)? {
-        Some(name) => find_by_name(server, name).await,
+        Some(name) => find_by_name(server, name, namespace).await,
         None => Ok(None),
     }
 }
 
-pub(super) async fn find_by_name(server: &ServerState, name: ImageName) -> Result<Option<Digest>, NodeApiError> {
+pub(super) async fn find_by_name(
+    server: &ServerState,
+    name: ImageName,
+    namespace: Option<&str>,
+) -> Result<Option<Resolved>, NodeApiError> {
     let mut records = catalog::of(&server.store, &name.family()).await?;
     if let Some(old) = name.without_library().filter(|_| match_record(&records, &name).is_none()) {
         records.extend(catalog::of(&server.store, &old.family()).await?);
     }
+    records.retain(|record| !record.is_private || namespace.is_none_or(|namespace| namespace == record.namespace));
 
-    let manifest = |record: &pb::ImageRecord| Digest::parse(&record.manifest).ok();
     if let Some(found) = match_record(&records, &name) {
-        return Ok(manifest(found));
+        return Ok(Resolved::of(found));
     }
-
     let Some(wanted) = name.digest else { return Ok(None) };
+
     let store = server.images.store.clone();
     blocking(move || {
-        let mut roots = records.iter().filter_map(manifest);
-        Ok(roots.any(|root| store.closure(&root).is_ok_and(|below| below.contains(&wanted))).then_some(wanted))
+        let mut images = records.iter().filter_map(Resolved::of);
+        let parent = images.find(|image| store.closure(&image.root).is_ok_and(|below| below.contains(&wanted)));
+        Ok(parent.map(|parent| Resolved { root: wanted, ..parent }))
     })
     .await
 }
@@ -130,14 +176,14 @@ pub async fn list(server: &Arc<ServerState>, request: pb::ImageRequest) -> Resul
     if request.reference.is_empty() {
         return catalog::all(&server.store).await;
     }
-    let Some(root) = find(server, &request.reference).await? else { return Ok(Vec::new()) };
-    describe(server, root, request).await
+    let Some(found) = find(server, &request.reference, user_of(&request)).await? else { return Ok(Vec::new()) };
+    describe(server, found, request).await
 }
 
 /// The record of a manifest or index with its blobs, unless this server lacks some, or the requested platform.
 pub(super) async fn describe(
     server: &ServerState,
-    root: Digest,
+    Resolved { root, is_private }: Resolved,
     request: pb::ImageRequest,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     let store = server.images.store.clone();
@@ -156,6 +202,8 @@ pub(super) async fn describe(
         let summary = store.summary(&sent, architecture)?;
         Ok(vec![pb::ImageRecord {
             reference: request.reference,
+            namespace: request.namespace,
+            is_private,
             digest: summary.id.to_string(),
             size: summary.size_bytes,
             created: summary.created,
@@ -176,7 +224,8 @@ pub async fn send(
     // The tag beside a digest may have moved, so the receiver must not store the image under it.
     name.tag = name.tag.filter(|_| name.digest.is_none());
     let name = name.to_string();
-    let root = find(server, &request.reference).await?.ok_or_else(|| rejected(not_found(&request.reference)))?;
+    let found = find(server, &request.reference, user_of(&request)).await?;
+    let root = found.ok_or_else(|| rejected(not_found(&request.reference)))?.root;
 
     let sent = match request.architecture.as_str() {
         "" => Some(root),

@@ -41,9 +41,10 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 /// Reconciles on catalog changes until the watch closes.
 async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
     let mut next_release = Instant::now();
+    let mut unused_copies = retained::UnusedCopies::default();
     loop {
         if Instant::now() >= next_release && server.store.leadership().borrow().is_leader() {
-            retained::release_unused(server).await?;
+            retained::release_unused(server, &mut unused_copies).await?;
             next_release = Instant::now() + RELEASE_INTERVAL;
         }
         reconcile(server).await?;
@@ -235,13 +236,12 @@ pub(super) async fn record(
     let summary = blocking(move || store.summary(&root, None)).await?;
 
     Ok(pb::ImageRecord {
-        index: String::new(),
         reference: name.to_string(),
         digest: summary.id.to_string(),
         size: summary.size_bytes,
         created: summary.created,
         manifest: manifest.to_string(),
-        blobs: Vec::new(),
+        ..Default::default()
     })
 }
 

@@ -9,7 +9,8 @@ use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::{Digest, ImageName};
 use skiff_store::{KeyRange, RangeRequest};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 const CONFIG_MAPS: &str = "/registry/core/configmaps/";
 /// The end of the name of the ConfigMap that lists a Compose project's releases.
@@ -26,6 +27,8 @@ const USERS: [&str; 9] = [
     "/registry/batch/cronjobs/",
     CONFIG_MAPS,
 ];
+/// A deployment copies its images before it records the release that names them.
+const COPY_GRACE: Duration = Duration::from_secs(3600);
 const ALGORITHM: &str = "sha256:";
 const HEX_LENGTH: usize = 64;
 
@@ -76,15 +79,39 @@ pub async fn put(server: &ServerState, records: &[pb::ImageRecord]) -> Result<()
     catalog::put(&server.store, records).await
 }
 
-/// Removes the retained names that nothing uses any more.
-pub async fn release_unused(server: &ServerState) -> Result<(), NodeApiError> {
-    let names = catalog::retained(&server.store).await?;
-    if names.is_empty() {
+/// Since when nothing has named the digest of a namespace's copy. A new leader starts again.
+#[derive(Default)]
+pub struct UnusedCopies(BTreeMap<String, Instant>);
+
+impl UnusedCopies {
+    /// Notes which copies are unused now, and returns those that have been so for the whole grace period.
+    fn expire(&mut self, unused: Vec<String>, now: Instant) -> Vec<String> {
+        let earlier = std::mem::take(&mut self.0);
+        for name in unused {
+            let since = earlier.get(&name).copied().unwrap_or(now);
+            self.0.insert(name, since);
+        }
+
+        self.0.extract_if(.., |_, since| now - *since >= COPY_GRACE).map(|(name, _)| name).collect()
+    }
+}
+
+/// Removes the retained names and the copies that nothing uses any more.
+pub async fn release_unused(server: &ServerState, unused_copies: &mut UnusedCopies) -> Result<(), NodeApiError> {
+    let mut names = catalog::retained(&server.store).await?;
+    let mut copies: Vec<_> = catalog::all(&server.store).await?.into_iter().map(|record| record.reference).collect();
+    copies.retain(|name| ImageName::parse(name).is_ok_and(|name| name.is_copy()));
+    if names.is_empty() && copies.is_empty() {
         return Ok(());
     }
 
     let in_use = digests_in_use(server).await?;
-    for name in names.iter().filter(|name| !digests_in(name).any(|digest| in_use.contains(digest))) {
+    for list in [&mut names, &mut copies] {
+        list.retain(|name| !digests_in(name).any(|digest| in_use.contains(digest)));
+    }
+    names.extend(unused_copies.expire(copies, Instant::now()));
+
+    for name in &names {
         catalog::remove(&server.store, name).await?;
     }
     Ok(())
@@ -93,6 +120,20 @@ pub async fn release_unused(server: &ServerState) -> Result<(), NodeApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_expires_after_an_hour_without_use() {
+        let start = Instant::now();
+        let mut copies = UnusedCopies::default();
+
+        for (minutes, unused, expired) in
+            [(0, "a b", ""), (30, "a", ""), (60, "a b", "a"), (119, "b", ""), (120, "b", "b")]
+        {
+            let unused = unused.split(' ').map(String::from).collect();
+            let now = start + Duration::from_secs(minutes * 60);
+            assert_eq!(copies.expire(unused, now).join(" "), expired, "after {minutes} minutes");
+        }
+    }
 
     #[test]
     fn only_a_whole_digest_after_a_name_is_a_reference() {

@@ -1,7 +1,7 @@
 //! Serves the routes for images, with the same rights as the registry's API.
 
 use super::registry_api::{CatalogNames, GROUP, right};
-use super::{catalog, naming, operations};
+use super::{catalog, inspection, naming, operations, outside};
 use crate::ServerState;
 use crate::messaging::response::Reply;
 use crate::messaging::router::{Call, Router};
@@ -14,20 +14,27 @@ use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
 use skiff_registry::{Permission as Action, RegistryError, Repository};
 use skiff_routes::Stream;
-use skiff_routes::images::{self, Found, ImageRecord, Lookup, Naming, Offer, Plan, Pull, PullEvent, RESOURCE};
+use skiff_routes::images::{
+    self, CopyRequest, Found, ImageRecord, Inspect, Inspected, Lookup, Naming, Offer, Plan, Pull, PullEvent, RESOURCE,
+};
 use skiff_runtime::image::{Digest, ImageName};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 type Registry = Arc<skiff_registry::Registry<CatalogNames>>;
 
+/// Two references for each service of the largest release.
+const INSPECTED_MAX: usize = 1000;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn add(router: &mut Router, registry: &Registry) {
     router.json(&images::LIST, list);
     router.json(&images::REMOVE, remove);
     router.reply(&images::PULL, pull);
+    router.reply(&images::COPY, copy);
+    router.json(&images::INSPECT, inspect);
 
     let [finder, planner, publisher] = [registry; 3].map(Arc::clone);
     router.json(&images::FIND, move |call| find(finder.clone(), call));
@@ -77,16 +84,18 @@ async fn find(registry: Registry, Call { server, request, may, .. }: Call<Lookup
     }
 
     for name in readable {
-        let Some(root) = operations::find_by_name(&server, name.clone()).await.map_err(failed)? else { continue };
+        let Some(found) = operations::find_by_name(&server, name.clone(), None).await.map_err(failed)? else {
+            continue;
+        };
         let mut repository = Repository::of(&name);
         if let Some(old) = name.without_library()
-            && !registry.has_image(&repository, &root).await.map_err(unavailable)?
+            && !registry.has_image(&repository, &found.root).await.map_err(unavailable)?
         {
             repository = Repository::of(&old);
         }
 
         let request = pb::ImageRequest { architecture: request.architecture, ..Default::default() };
-        let record = operations::describe(&server, root, request).await.map_err(failed)?.pop();
+        let record = operations::describe(&server, found, request).await.map_err(failed)?.pop();
         return Ok(record.map(|record| Found {
             repository: repository.path,
             manifest: record.manifest,
@@ -152,10 +161,62 @@ async fn remove(Call { server, request, may, .. }: Call<String>) -> Result<Image
 async fn pull(Call { server, request, may, .. }: Call<Pull>) -> Result<Reply<Stream>, Status> {
     require(&may, create_anywhere(&ImageName::parse(&request.reference).map_err(invalid)?)).await?;
 
-    // The task runs while a slow client does not read, and stops when the client leaves.
     let (sender, progress) = tokio::sync::watch::channel(pb::PullProgress::default());
     let request = pb::PullRequest { reference: request.reference, docker_config: request.docker_config.into() };
-    let task = AbortOnDropHandle::new(tokio::spawn(async move { operations::pull(&server, request, sender).await }));
+    Ok(report(async move { operations::pull(&server, request, sender).await }, progress))
+}
+
+async fn copy(Call { server, request, may, .. }: Call<CopyRequest>) -> Result<Reply<Stream>, Status> {
+    let name = ImageName::parse(&request.pull.reference).map_err(invalid)?;
+    require_pods(&may, &request.namespace).await?;
+    require(&may, right_on(Action::Push, &name.copy_in(&request.namespace))).await?;
+
+    // The events only show the client that the server is alive.
+    let (_, progress) = tokio::sync::watch::channel(pb::PullProgress::default());
+    Ok(report(
+        async move { outside::copy(&server, &request.namespace, &name, request.pull.docker_config).await },
+        progress,
+    ))
+}
+
+async fn inspect(Call { server, request, may, .. }: Call<Inspect>) -> Result<BTreeMap<String, Inspected>, Status> {
+    require_pods(&may, &request.namespace).await?;
+
+    let mut found = BTreeMap::new();
+    for reference in request.references.into_iter().take(INSPECTED_MAX) {
+        match inspection::inspect(&server, &request.namespace, &reference).await {
+            Ok(image) => found.extend(image.map(|image| (reference, image))),
+            // A node reports what is wrong with this image.
+            Err(NodeApiError::Rejected(reason)) => tracing::debug!(reference, "cannot inspect an image: {reason}"),
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    Ok(found)
+}
+
+async fn require_pods(may: &PermissionCheck, namespace: &str) -> Result<(), Status> {
+    if namespace.is_empty() || namespace.contains('/') {
+        return Err(Status::bad_request(format!("{namespace:?} is not the name of a namespace")));
+    }
+
+    let permission = Permission {
+        verb: "create".into(),
+        resource: "pods".into(),
+        namespace: namespace.into(),
+        ..Permission::default()
+    };
+    if may(permission).await {
+        return Ok(());
+    }
+    Err(Status::failure(403, "Forbidden", format!("you cannot create pods in the namespace {namespace:?}")))
+}
+
+/// Streams the events of a pull. It runs while a slow client does not read, and stops when the client leaves.
+fn report(
+    pull: impl Future<Output = Result<pb::ImageRecord, NodeApiError>> + Send + 'static,
+    progress: tokio::sync::watch::Receiver<pb::PullProgress>,
+) -> Reply<Stream> {
+    let task = AbortOnDropHandle::new(tokio::spawn(pull));
 
     let events = stream::unfold(Some((task, progress)), |state| async {
         let (mut task, progress) = state?;
@@ -173,10 +234,10 @@ async fn pull(Call { server, request, may, .. }: Call<Pull>) -> Result<Reply<Str
     });
 
     let lines = events.flat_map(stream::iter).map(|event| skiff_json::to_string(&event).map(|line| line + "\n"));
-    Ok(Reply::stream("application/x-ndjson", Body::from_stream(lines)))
+    Reply::stream("application/x-ndjson", Body::from_stream(lines))
 }
 
-fn right_on(action: Action, name: &ImageName) -> Permission {
+pub(crate) fn right_on(action: Action, name: &ImageName) -> Permission {
     right(action, &Repository::of(name))
 }
 
@@ -203,7 +264,7 @@ fn read_in(namespace: &str) -> Permission {
     }
 }
 
-async fn require(may: &PermissionCheck, permission: Permission) -> Result<(), Status> {
+pub(crate) async fn require(may: &PermissionCheck, permission: Permission) -> Result<(), Status> {
     if may(permission.clone()).await { Ok(()) } else { Err(denial(&permission)) }
 }
 

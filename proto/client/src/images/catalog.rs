@@ -5,9 +5,10 @@ use crate::api::Api;
 use crate::error::{Error, Result};
 use crate::grpc;
 use anyhow::{anyhow, bail};
+use hyper::body::Incoming;
 use skiff_oci::PullProgress;
 use skiff_proto::fleet as pb;
-use skiff_routes::images::{self, ImageRecord, Pull, PullEvent};
+use skiff_routes::images::{self, CopyRequest, ImageRecord, Pull, PullEvent};
 
 const PULL_INTERRUPTED: &str = "the server closed the stream before the pull finished";
 
@@ -39,10 +40,22 @@ impl Api {
 
     /// Has a server pull an image from its registry and store it for the cluster.
     pub async fn pull_image(&self, pull: Pull, on_progress: OnProgress<'_>) -> anyhow::Result<ImageRecord> {
-        let Some(mut body) = self.if_images_supported(self.request_stream(&images::PULL, &pull).await)? else {
+        let Some(body) = self.if_images_supported(self.request_stream(&images::PULL, &pull).await)? else {
             return self.pull_by_grpc(pull, on_progress).await;
         };
 
+        self.follow_pull(body, on_progress).await
+    }
+
+    /// Has the cluster store a namespace's copy of an image. Returns `None` for an older server.
+    pub async fn copy_image(&self, request: &CopyRequest) -> anyhow::Result<Option<ImageRecord>> {
+        match self.if_images_supported(self.request_stream(&images::COPY, request).await)? {
+            Some(body) => self.follow_pull(body, &|_| {}).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn follow_pull(&self, mut body: Incoming, on_progress: OnProgress<'_>) -> anyhow::Result<ImageRecord> {
         let mut unread = Vec::new();
         while let Some(data) = next_data(&mut body).await? {
             unread.extend_from_slice(&data);

@@ -44,7 +44,7 @@ impl Api {
         }
 
         let request =
-            pb::ImageRequest { reference: lookup.reference, architecture: lookup.architecture, have: Vec::new() };
+            pb::ImageRequest { reference: lookup.reference, architecture: lookup.architecture, ..Default::default() };
         let response = grpc::client(self.grpc()?).images(request.clone()).await;
         let record = response.map_err(|status| self.explain_older(&status))?.into_inner().images.pop();
         record.map(|record| ClusterImage::new(&record.manifest, &record.blobs, Source::Grpc(request))).transpose()

@@ -131,7 +131,7 @@ impl ImageStore {
         let scratch = self.scratch()?;
         // The default mode, for a layer without an entry for its root.
         fs::set_permissions(scratch.path(), PermissionsExt::from_mode(0o755)).context(on("make", scratch.path()))?;
-        let is_shared = visibility == LayerVisibility::Nodes && self.sources().peers.is_some();
+        let is_shared = visibility == LayerVisibility::Nodes && self.owner.is_none() && self.sources().peers.is_some();
         let outline_dir = is_shared.then(|| self.scratch()).transpose()?;
         let outline = outline_dir.as_ref().map(|dir| Outline::to(&dir.path().join(OUTLINE))).unwrap_or_default();
         unpack(tar, scratch.path(), &outline, &|| self.has_space(0))

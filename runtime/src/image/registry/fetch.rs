@@ -14,7 +14,7 @@ use skiff_oci::document::{DOCUMENT_BYTES_MAX, decode};
 use skiff_oci::registry::distribution::{RegistryError, Repository};
 use skiff_oci::spec::{Descriptor, Manifest, choose_for};
 use skiff_oci::{ProgressMeter, PullProgress};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Semaphore;
 
 /// Maximum concurrent blob downloads.
@@ -40,6 +40,8 @@ pub struct Fetch<'a> {
     pub name: &'a ImageName,
     /// Unpack the layers, so that the image can run here.
     pub unpacked: bool,
+    /// For a copy to another machine: the layers that it has already.
+    pub receiver_has: Option<&'a BTreeSet<Digest>>,
     pub report: &'a (dyn Fn(PullProgress) + Sync),
 }
 
@@ -47,7 +49,8 @@ pub struct Fetch<'a> {
 type Layers = BTreeMap<Digest, (u64, Option<LayerRecord>)>;
 
 impl Fetch<'_> {
-    /// Downloads what is missing and returns the manifest's digest, or for an unpacked image that of the name's index.
+    /// Downloads what is missing and returns the manifest's digest, or for an unpacked image or a copy, that of the
+    /// name's index.
     pub async fn from(&self, repository: &Repository) -> Result<Digest, RegistryError> {
         repository.authenticate().await?;
         let (root, text, manifest) = self.resolve_manifest(repository).await?;
@@ -72,8 +75,9 @@ impl Fetch<'_> {
             }
         }
 
+        layers.retain(|blob, _| self.receiver_has.is_none_or(|held| !held.contains(blob)));
         self.layers(repository, layers).await?;
-        Ok(if self.unpacked { root } else { digest })
+        Ok(if self.unpacked || self.receiver_has.is_some() { root } else { digest })
     }
 
     /// Downloads and checks a layer that is already here, to prove that the repository has it.

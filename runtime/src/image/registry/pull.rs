@@ -59,7 +59,7 @@ impl ImageStore {
     ) -> Result<ImageRecord> {
         let name = ImageName::parse(image)?;
         let writing = self.writing();
-        let fetch = Fetch { store: self, name: &name, unpacked: true, report };
+        let fetch = Fetch { store: self, name: &name, unpacked: true, receiver_has: None, report };
         let digest = self.pull_from_any(&fetch, credentials).await?;
 
         let store = self.clone();
@@ -87,7 +87,7 @@ impl ImageStore {
         report: &(dyn Fn(PullProgress) + Sync),
     ) -> Result<Digest> {
         let _writing = self.writing();
-        self.pull_from_any(&Fetch { store: self, name, unpacked: false, report }, credentials).await
+        self.pull_from_any(&Fetch { store: self, name, unpacked: false, receiver_has: None, report }, credentials).await
     }
 
     /// Pushes a stored image, as [`skiff_oci::registry::push`] does.
@@ -103,7 +103,7 @@ impl ImageStore {
         Ok(skiff_oci::registry::push(self, root, to, &hosts, credentials, Arc::new(on_bytes)).await?)
     }
 
-    async fn pull_from_any(&self, fetch: &Fetch<'_>, credentials: Option<&Credentials>) -> Result<Digest> {
+    pub(super) async fn pull_from_any(&self, fetch: &Fetch<'_>, credentials: Option<&Credentials>) -> Result<Digest> {
         let Sources { hosts, providers, .. } = self.sources().clone();
         let name = fetch.name;
         let mut notes = String::new();

@@ -51,6 +51,8 @@ pub struct ImageStore {
     inner: Arc<Inner>,
     /// The architecture for which names are resolved and images are added.
     architecture: &'static str,
+    /// The namespace to which added images are private.
+    pub(in crate::image) owner: Option<Arc<str>>,
 }
 
 struct Inner {
@@ -169,13 +171,18 @@ impl ImageStore {
             reserved_bytes: AtomicU64::default(),
             unpacked_only: AtomicBool::default(),
         };
-        Ok(ImageStore { inner: Arc::new(inner), architecture: architecture() })
+        Ok(ImageStore { inner: Arc::new(inner), architecture: architecture(), owner: None })
     }
 
     /// The same store for another architecture (`arm64`), with a separate set of names. Its images are for builds, not
     /// for running.
     pub fn for_architecture(&self, architecture: &'static str) -> ImageStore {
-        ImageStore { inner: self.inner.clone(), architecture }
+        ImageStore { architecture, ..self.clone() }
+    }
+
+    /// The same store, but the images that it adds are for one namespace, and their layers are not shared with peers.
+    pub fn private_to(&self, namespace: &str) -> ImageStore {
+        ImageStore { owner: Some(namespace.into()), ..self.clone() }
     }
 
     /// This machine's architecture, unless overridden by [`ImageStore::for_architecture`].
@@ -293,7 +300,10 @@ impl ImageStore {
     /// A manifest can name any digest, so these have to be downloaded again to prove that its source has them.
     pub(in crate::image) fn private_content(&self, family: &str, credentials: &[Credentials]) -> BTreeSet<String> {
         let state = self.refreshed_state();
-        let is_open = |image: &&ImageRecord| image.pulled.contains_key(family) || image.is_open(credentials);
+        let is_open = |image: &&ImageRecord| {
+            let is_own = self.owner.as_ref().is_some_and(|namespace| image.is_granted_to(namespace));
+            is_own || image.pulled.contains_key(family) || image.is_open(credentials)
+        };
         let (open, private): (Vec<_>, Vec<_>) = state.file.index.images.iter().partition(is_open);
         let content = |images: Vec<&ImageRecord>| -> BTreeSet<String> {
             let layers = images.iter().flat_map(|image| &image.layers).map(LayerRecord::dir_name);
@@ -384,7 +394,9 @@ impl ImageStore {
     /// Adds an image whose blobs are all stored to the index, unpacking and verifying its layers. An index manifest
     /// resolves to this machine's platform.
     pub fn add(&self, manifest: &Digest, names: &[ImageName]) -> Result<ImageRecord> {
-        self.add_pulled(manifest, names, BTreeMap::new())
+        let access = self.owner.as_deref().map(PullAccess::of_namespace);
+        let pulled = names.iter().filter_map(|name| Some((name.family(), access.clone()?)));
+        self.add_pulled(manifest, names, pulled.collect())
     }
 
     /// Like [`ImageStore::add`], also recording the pull credentials by repository.

@@ -55,11 +55,28 @@ pub struct ImageRecord {
 pub struct PullAccess {
     /// It was pulled anonymously at least once.
     pub public: bool,
-    /// Digests of the credentials that the registry accepted.
+    /// Digests of the credentials that the registry accepted, and the namespaces that got it from the cluster.
     pub credentials: BTreeSet<String>,
 }
 
+impl PullAccess {
+    pub(in crate::image) fn of_namespace(namespace: &str) -> PullAccess {
+        PullAccess { public: false, credentials: [namespace_grant(namespace)].into() }
+    }
+}
+
+/// No credential has this digest, so a release that knows no such grants keeps the image private.
+fn namespace_grant(namespace: &str) -> String {
+    format!("namespace:{namespace}")
+}
+
 impl ImageRecord {
+    /// Whether it was added as a private image of this namespace.
+    pub fn is_granted_to(&self, namespace: &str) -> bool {
+        let grant = namespace_grant(namespace);
+        self.pulled.values().any(|access| access.credentials.contains(&grant))
+    }
+
     /// `repository@digest` for the image under this name, as in a container's `imageID`; the ID if it has no name.
     pub fn reference_for(&self, name: &ImageName) -> String {
         let prefix = format!("{}@", name.family());
