@@ -3,6 +3,7 @@
 //! Everything here is a pure function. The API server loads the configuration, records usage and calls webhooks.
 
 pub mod conditions;
+pub mod deployer;
 pub mod limits;
 pub mod matching;
 pub mod mutating;

@@ -7,6 +7,7 @@ mod authorizer;
 mod certificates;
 mod chain;
 mod classes;
+mod deployers;
 mod escalation;
 pub mod host_claims;
 pub mod key_writers;
@@ -49,7 +50,9 @@ pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Stat
         call.kind.subresource(&call.info.subresource).map(|subresource| subresource.kind.clone()).unwrap_or_default();
     let original = webhook::options(&kind, &call.query);
     let mut options = original.clone();
-    let reviewed = Admission { chain, call, operation: Operation::Connect, old: None }.review(&mut options).await;
+    let mut admission = Admission { chain, call, operation: Operation::Connect, old: None };
+    deployers::check_stream(&admission).await?;
+    let reviewed = admission.review(&mut options).await;
     call.log_audit_annotations();
     reviewed?;
     if options != original {
@@ -157,6 +160,7 @@ impl Admission<'_> {
         limits::check(self, object).await?;
         pod_secrets::check(self, object).await?;
         pod_security::check(self, object).await?;
+        deployers::check_write(self, object)?;
         optional_steps::check(self, object)?;
         classes::one_default_priority(self, object).await?;
         classes::check_expansion(self, object).await?;
