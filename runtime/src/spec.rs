@@ -240,7 +240,7 @@ pub struct Resources {
     pub pids: u64,
 }
 
-/// A limit of `setrlimit`: `nofile`, `nproc`, `core`, `memlock`, `stack`, `fsize`.
+/// A limit of `setrlimit`, such as `nofile`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rlimit {
     /// Lower-case name.

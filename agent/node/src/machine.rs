@@ -11,6 +11,7 @@ use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::fencing::{FENCES, LEASES};
 use skiff_types::node_labels::is_restricted;
 use skiff_types::quantity::{Format, Quantity};
+use skiff_types::ulimits::APPLIES_ULIMITS;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::IpAddr;
@@ -204,7 +205,9 @@ impl Machine {
         }
 
         // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
-        let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true"});
+        let annotations = json!({
+            FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true"
+        });
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }
 

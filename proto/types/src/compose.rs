@@ -42,6 +42,14 @@ pub const FIXED_IPS: &str = "skiff.dev/fixed-ips";
 pub const FALL_BACK_TO_UNREADY: &str = "skiff.dev/fall-back-to-unready";
 /// Pod annotation with comma-separated names for its own address, of which the first is canonical.
 pub const POD_NAMES: &str = "skiff.dev/pod-names";
+/// Annotation of a Deployment that has several replicas, but still the pod template of a single one. Its new pods do
+/// not get the service's name as their host name, and get this value for [`POD_NAMES`].
+pub const REPLICA_NAMES: &str = "compose.skiff.dev/replica-names";
+/// CronJob annotation for a run that is due during the previous one: `forbid` drops it, and with `queue` its starting
+/// deadline counts from the end of that one.
+pub const CONCURRENCY: &str = "compose.skiff.dev/concurrency";
+/// CronJob annotation with the time at which its schedule was last changed or resumed. It has missed no earlier run.
+pub const ARMED_AT: &str = "compose.skiff.dev/armed-at";
 /// Pod annotation with comma-separated names for its node's address.
 pub const NODE_NAMES: &str = "skiff.dev/node-names";
 /// Node annotation of an agent that implements these names and addresses.

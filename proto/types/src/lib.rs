@@ -32,6 +32,7 @@ pub mod rollback;
 pub mod state_annotations;
 pub mod suspicion;
 pub mod taints;
+pub mod ulimits;
 pub mod volume_classes;
 pub mod volume_moves;
 pub mod volume_restores;

@@ -329,8 +329,18 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
         "memlock" => Resource::RLIMIT_MEMLOCK,
         "stack" => Resource::RLIMIT_STACK,
         "fsize" => Resource::RLIMIT_FSIZE,
+        "cpu" => Resource::RLIMIT_CPU,
+        "data" => Resource::RLIMIT_DATA,
+        "rss" => Resource::RLIMIT_RSS,
+        "as" => Resource::RLIMIT_AS,
+        "locks" => Resource::RLIMIT_LOCKS,
+        "sigpending" => Resource::RLIMIT_SIGPENDING,
+        "msgqueue" => Resource::RLIMIT_MSGQUEUE,
+        "nice" => Resource::RLIMIT_NICE,
+        "rtprio" => Resource::RLIMIT_RTPRIO,
+        "rttime" => Resource::RLIMIT_RTTIME,
         other => {
-            return Err(format!("unknown limit {other:?}; expected one of nofile, nproc, core, memlock, stack, fsize"));
+            return Err(format!("unknown limit {other:?}; expected one of setrlimit(2), such as nofile or memlock"));
         }
     };
     setrlimit(resource, limit.soft, limit.hard).map_err(|error| format!("set the limit {}: {error}", limit.name))

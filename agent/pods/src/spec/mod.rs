@@ -14,3 +14,4 @@ pub mod original;
 pub mod resources;
 pub mod seccomp;
 pub mod translate;
+mod ulimits;

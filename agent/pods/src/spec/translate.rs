@@ -2,8 +2,8 @@
 
 use crate::spec::admit::has_user_namespace;
 use crate::spec::budget::Budget;
-use crate::spec::docker;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
+use crate::spec::{docker, ulimits};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 use crate::volumes::mount_options;
 use crate::volumes::{ResolvedVolume, VolumeContent};
@@ -176,7 +176,7 @@ impl ContainerInputs<'_> {
             stdin_once: container.stdin_once.unwrap_or(false),
             log: Some(LogSpec::at(self.paths.log(&container.name, self.attempt))),
             oom_score_adj: oom_score_adj(self.pod, container, self.node),
-            rlimits: Vec::new(),
+            rlimits: ulimits::of_container(self.pod, container)?,
             stop_signal: stop_signal(container, image),
             processes_of: String::new(),
             labels: BTreeMap::new(),

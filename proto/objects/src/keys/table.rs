@@ -19,7 +19,7 @@ pub const SECTIONS: [(&str, &[Declaration]); 6] = [
 
 const WORKLOADS: &[&str] = &["Deployment", "StatefulSet", "DaemonSet"];
 /// The kinds that run a Compose service.
-const SERVICES: &[&str] = &["Deployment", "DaemonSet", "Job"];
+const SERVICES: &[&str] = &["Deployment", "DaemonSet", "Job", "CronJob"];
 
 #[rustfmt::skip]
 const SETTINGS: &[Declaration] = &[
@@ -122,6 +122,20 @@ const COMPOSE: &[Declaration] = &[
         "The service of a [site](../tasks/compose.md#sites) that `skiff compose up` and `rollback` request"),
     annotation("skiff.dev/ready-within", &["Pod"], &[Users],
         "`CONTAINER=SECONDS` pairs: when a deploy counts a container as unhealthy"),
+    annotation("skiff.dev/ulimits", &["Pod"], &[Users],
+        "`CONTAINER=NAME:SOFT:HARD;...` pairs with [resource limits](../tasks/compose.md#ulimits). One that is a \
+         privilege applies only if the container is privileged or adds the capability `SYS_RESOURCE`"),
+    annotation("compose.skiff.dev/replica-names", &["Deployment"], &[Users],
+        "It was scaled up from one replica, so new pods get their own host names, and these names in `/etc/hosts`"),
+    annotation("compose.skiff.dev/concurrency", &["CronJob"], &[Users],
+        "`forbid` drops a run that is due during the previous one, and `queue` starts it afterwards"),
+    annotation("compose.skiff.dev/armed-at", &["CronJob"], &[Users],
+        "When its schedule was last changed or resumed. No run from before that time is caught up"),
+    annotation("compose.skiff.dev/prepares", &["Job"], &[Users],
+        "A hash of the version of the service that this `pre_start` step precedes"),
+    annotation("compose.skiff.dev/steps", &["Pod"], &[Users], "Changes with the service's `pre_start` steps"),
+    annotation("compose.skiff.dev/expires", &["ServiceAccount"], &[Users],
+        "When the token of a [project's credential](../tasks/ci.md) expires, for `skiff compose access ls`"),
     annotation("compose.skiff.dev/hash", ANY, &[Users], "Changes with the object, or with the files that a pod uses"),
     annotation("compose.skiff.dev/own-hash", SERVICES, &[Users],
         "A hash of the pod template, without the placement that other services cause"),
@@ -148,6 +162,7 @@ const LABELS: &[Declaration] = &[
         "In `kube-system`: Skiff calls the named [CSI driver](../tasks/storage.md#csi-drivers) there"),
     label("compose.skiff.dev/project", ANY, &[Users], "Its Compose project"),
     label("compose.skiff.dev/service", ANY, &[Users], "Its Compose service"),
+    label("compose.skiff.dev/part-of", ANY, &[Users], "The service of a `pre_start` step, or the job of a schedule"),
     label("compose.skiff.dev/one-off", ANY, &[Users], "It belongs to a `skiff compose run`"),
     label("compose.skiff.dev/joined-by", &["Service", "NetworkPolicy"], &[Users],
         "The project that has joined another project's network"),
@@ -224,6 +239,8 @@ const WRITTEN_BY_SKIFF: &[Declaration] = &[
         "The WireGuard public key; deleting it rotates the key"),
     annotation("skiff.dev/compose-names", &["Node"], &[Node, Administrators],
         "The agent serves the [names and addresses](../tasks/compose.md#names-and-addresses) of Compose services"),
+    annotation("skiff.dev/applies-ulimits", &["Node"], &[Node, Administrators],
+        "The agent applies `skiff.dev/ulimits`"),
     annotation("skiff.dev/ingress-ports", &["Node"], &[Node, Administrators], "The node's Ingress ports"),
     annotation("skiff.dev/lease-withheld", &["Node"], &[Controllers, Administrators],
         "The node is silent and gets no fencing lease; `revoked` if Ceph extends none either"),
