@@ -19,7 +19,8 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus};
 use skiff_json::{Value, json};
 use skiff_objects::cron::Schedule;
 use skiff_types::bug;
-use skiff_types::meta::format_time;
+use skiff_types::compose::{ARMED_AT, CONCURRENCY};
+use skiff_types::meta::{format_time, parse_time};
 use skiff_view::{Change, Key, View};
 
 pub(crate) struct CronJobs;
@@ -135,8 +136,8 @@ impl Scheduler<'_> {
         }
 
         let Some(due) = due else { return };
-        let may_start = self.may_start(&schedule, &zone, last_scheduled, due, plan);
-        if !may_start {
+        let Some(startable_at) = self.startable_at(due, children) else { return };
+        if !self.may_start(&schedule, &zone, last_scheduled, due, startable_at, plan) {
             return;
         }
 
@@ -168,6 +169,23 @@ impl Scheduler<'_> {
         plan.actions.extend(self.parent.warning_once(self.context.view, reason, message));
     }
 
+    /// The time from which a run's starting deadline counts. `None` if the rules of a Compose job drop the run.
+    fn startable_at(&self, due: Timestamp, children: &[ChildJob]) -> Option<Timestamp> {
+        let now = self.context.now;
+        let annotation = |key: &str| self.cron.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+        if annotation(ARMED_AT).and_then(parse_time).is_some_and(|armed| due < armed && !is_from_future(armed, now)) {
+            return None;
+        }
+
+        let ends = children.iter().map(|job| job.ended.map_or(now, |(time, _)| time));
+        let idle_at = ends.filter(|time| !is_from_future(*time, now)).fold(due, Timestamp::max);
+        match annotation(CONCURRENCY) {
+            Some("forbid") if idle_at > due => None,
+            Some("queue") => Some(idle_at),
+            _ => Some(due),
+        }
+    }
+
     /// Whether a due run is within its starting deadline. Warns about missed runs.
     fn may_start(
         &self,
@@ -175,10 +193,14 @@ impl Scheduler<'_> {
         zone: &TimeZone,
         last_scheduled: Timestamp,
         due: Timestamp,
+        startable_at: Timestamp,
         plan: &mut Plan,
     ) -> bool {
-        let deadline =
-            self.cron.spec.starting_deadline_seconds.map(|seconds| after(due, SignedDuration::from_secs(seconds)));
+        let deadline = self
+            .cron
+            .spec
+            .starting_deadline_seconds
+            .map(|seconds| after(startable_at, SignedDuration::from_secs(seconds)));
         if deadline.is_some_and(|deadline| deadline < self.context.now) {
             let scheduled_time = due.strftime("%a, %d %b %Y %H:%M:%S +0000");
             self.warn("MissSchedule", format!("Missed scheduled time to start a job: {scheduled_time}"), plan);

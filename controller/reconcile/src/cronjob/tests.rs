@@ -40,6 +40,30 @@ fn assert_plan(what: &str, objects: Vec<Value>, expected: &[&str]) {
 }
 
 #[test]
+fn a_compose_job_drops_or_queues_a_run_that_was_blocked() {
+    for (key, value, deadline, starts) in [
+        (CONCURRENCY, "forbid", 600, false),
+        (CONCURRENCY, "queue", 60, true),
+        (CONCURRENCY, "queue", 5, false),
+        (ARMED_AT, "1970-01-01T00:15:30Z", 600, false),
+        (ARMED_AT, "1970-01-01T00:14:30Z", 600, true),
+        (ARMED_AT, "1980-01-01T00:00:00Z", 600, true),
+    ] {
+        let settings =
+            json!({"metadata": {"annotations": {key: value}}, "spec": {"startingDeadlineSeconds": deadline}});
+        let mut cron = cron("*/5 * * * *", settings);
+        merge(&mut cron, last(10));
+        let mut previous = job(10, "Failed");
+        previous["status"]["conditions"][0]["lastTransitionTime"] = "1970-01-01T00:16:30Z".into();
+
+        let missed =
+            "warning CronJob d/c MissSchedule: Missed scheduled time to start a job: Thu, 01 Jan 1970 00:15:00 +0000";
+        let expected = [starts.then_some("create jobs d/c-15"), (deadline == 5).then_some(missed), Some("again +200s")];
+        assert_plan(value, vec![cron, previous], &Vec::from_iter(expected.into_iter().flatten()));
+    }
+}
+
+#[test]
 fn starts_job_on_schedule() {
     assert_plan("not yet", vec![cron("20 * * * *", json!({}))], &["again +200s"]);
     assert_plan("now, and again in a minute", vec![cron("* * * * *", last(15))], &["create jobs d/c-16", "again +20s"]);

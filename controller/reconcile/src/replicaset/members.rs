@@ -1,5 +1,6 @@
 //! A ReplicaSet with its pods, as the input of one reconciliation.
 
+use super::names;
 use crate::action::Context;
 use crate::parent::{Parent, Workload};
 use crate::replacement;
@@ -23,7 +24,7 @@ pub(super) struct ReplicaSetState<'a> {
 impl ReplicaSetState<'_> {
     /// A new pod of the same replica as `of`, which runs the digests that `images` runs.
     pub(super) fn spare(&self, context: &Context<'_>, of: &Pod, images: Option<&Pod>) -> Option<Value> {
-        let mut object = self.parent.pod(self.set.spec.as_ref()?.template.as_ref()?);
+        let mut object = names::pod(context.view, self.parent, self.set.spec.as_ref()?.template.as_ref()?);
         object["metadata"]["annotations"][SPARE_FOR] = of.replica_id().into();
         if let Some(original) = images {
             replacement::inherit_images(context.view, original, &mut object);

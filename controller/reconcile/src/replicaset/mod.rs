@@ -3,6 +3,7 @@
 
 mod handover;
 mod members;
+mod names;
 mod rank;
 mod replication_controller;
 mod spares;
@@ -142,7 +143,7 @@ impl ReplicaSetState<'_> {
         }
 
         let mut failures = backoff::open(terminated, active, context.now).into_iter();
-        let base_pod = self.parent.pod(template);
+        let base_pod = names::pod(context.view, self.parent, template);
         for _ in 0..missing.saturating_sub(retry_times.len()).min(create_burst(template)) {
             let mut pod = base_pod.clone();
             backoff::annotate(&mut pod, failures.next().unwrap_or(0));
