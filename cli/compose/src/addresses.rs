@@ -110,7 +110,7 @@ pub(crate) fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::R
     }
 
     resolvers(context, draft)?;
-    if context.settings.one_off.as_ref() == Some(&draft.service.name) {
+    if context.is_transient(draft) {
         return Ok(());
     }
 

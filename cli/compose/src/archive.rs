@@ -5,6 +5,7 @@
 
 use crate::names::{PARTS, PROJECT_LABEL, WORKLOADS};
 use crate::pins::containers;
+use crate::template::template;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -108,7 +109,7 @@ fn check_counts(objects: &[Value]) -> Result<(), ArchiveError> {
     at_most(objects.iter().filter(|object| is_workload(object)).count(), WORKLOADS_MAX, "services")?;
 
     for object in objects {
-        let volumes = meta::list_at(object, &["spec", "template", "spec", "volumes"]).len();
+        let volumes = meta::list_at(template(object), &["spec", "volumes"]).len();
         let others: usize = containers(object).map(|spec| 1 + meta::list_at(spec, &["volumeMounts"]).len()).sum();
         at_most(volumes + others, POD_ITEMS_MAX, "containers, volumes and mounts in a pod")?;
     }
@@ -121,7 +122,7 @@ fn has_valid_labels(labels: &Value) -> bool {
 }
 
 fn is_part_of(object: &Value, project: &str) -> bool {
-    let pod = &object["spec"]["template"];
+    let pod = template(object);
     let has_shape = if is_workload(object) {
         [&pod["metadata"], &pod["spec"]].into_iter().chain(containers(object)).all(Value::is_object)
     } else {

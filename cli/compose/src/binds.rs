@@ -24,6 +24,7 @@ pub struct Request<'r> {
 fn written_sources(document: &Value) -> impl Iterator<Item = (&Path, bool)> {
     let services = document["services"].as_object().into_iter().flat_map(|services| services.values());
     services
+        .flat_map(|service| meta::list_at(service, &["pre_start"]).iter().chain([service]))
         .flat_map(|service| meta::list_at(service, &["volumes"]))
         .filter(|mount| mount["type"] == "bind" && mount["read_only"] != true && mount["read_only"] != "true")
         .map(|mount| (Path::new(meta::str_at(mount, &["source"])), mount["relative"] == true))

@@ -2,6 +2,7 @@
 
 use crate::names::{PROJECT_LABEL, hash};
 use crate::output::{Context, Draft, HOSTNAME};
+use crate::template::template;
 use crate::volumes::claim_of;
 use skiff_json::json;
 use skiff_types::meta;
@@ -50,7 +51,7 @@ pub fn apply(context: &Context<'_>, draft: &mut Draft) -> anyhow::Result<String>
         && meta::annotation(workload, OWN_HASH) == Some(own_hash.as_str())
         && claims(draft).iter().all(is_bound)
     {
-        let template = &workload["spec"]["template"];
+        let template = template(workload);
         let node = template["spec"]["nodeSelector"][HOSTNAME].as_str();
         draft.shared_node = node.map(|node| draft.shared_node.clone().unwrap_or_else(|| node.to_owned()));
         draft.volume_group = meta::label(template, GROUP_LABEL).map(str::to_owned);

@@ -99,7 +99,9 @@ fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let named = draft.fields.text("image")?.map(|image| own_image(context, image));
     let is_built = draft.fields.rest.contains_key("build");
     ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
-    let image = named.unwrap_or_else(|| built_image(&context.settings.namespace, &draft.service.name));
+    let image = named.unwrap_or_else(|| {
+        built_image(&context.settings.namespace, draft.service.part_of.as_ref().unwrap_or(&draft.service.name))
+    });
     let parsed = skiff_oci::ImageName::parse(&image);
     parsed.with_context(|| {
         format!("{}: {image:?} is not an image name; is a variable unset?", draft.fields.at("image"))

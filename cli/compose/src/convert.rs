@@ -3,15 +3,17 @@
 use crate::fields::Fields;
 use crate::inert::{Claim, Restraint, make_inert};
 use crate::load::Project;
-use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, dns_label, hash};
+use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, PART_OF_LABEL, dns_label, hash};
 use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
+use crate::template::{template, template_mut};
 use crate::{
-    addresses, colocation, container, devices, files, network, ports, security, service_names, shared_pods, sites,
-    traefik, unsupported, volumes, volumes_from, workload,
+    addresses, colocation, container, devices, files, network, ports, pre_start, schedules, security, service_names,
+    shared_pods, sites, traefik, ulimits, unsupported, volumes, volumes_from, workload,
 };
 use anyhow::ensure;
 use skiff_json::{Value, json};
+use skiff_types::compose::KEEP_FILES;
 use skiff_types::meta;
 use std::collections::BTreeMap;
 
@@ -20,6 +22,11 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     let project = labelled.as_ref().unwrap_or(project);
 
     let mut conversion = convert_selected(project, settings).map_err(|error| project.explain(error))?;
+    let settling = settling_services(&conversion, settings);
+    if settings.settling.is_empty() && !settling.is_empty() {
+        return convert(project, &Settings { settling, ..settings.clone() });
+    }
+
     if !settings.services.is_empty() {
         copy_placement(project, settings, &mut conversion);
     }
@@ -39,6 +46,18 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
         meta::set_annotation(object, HASH_ANNOTATION, &digest);
     }
     Ok(conversion)
+}
+
+/// The single replicas that still have the anonymous volumes of several, although their pod is replaced anyway.
+fn settling_services(conversion: &Conversion, settings: &Settings) -> Vec<String> {
+    let is_settling = |workload: &&Value| {
+        let pod = template(workload);
+        let key = meta::annotation(pod, KEEP_FILES);
+        (workload["spec"]["replicas"] == 1 || workload["spec"]["completions"] == 1)
+            && meta::list_at(pod, &["spec", "volumes"]).iter().any(|volume| volume["ephemeral"].is_object())
+            && settings.deployed.iter().all(|live| meta::annotation(template(live), KEEP_FILES) != key)
+    };
+    conversion.objects().filter(is_settling).map(|workload| meta::name(workload).to_owned()).collect()
 }
 
 /// Makes the objects of a restored copy inert, and returns the warnings.
@@ -63,10 +82,12 @@ fn copy_placement(project: &Project, settings: &Settings, conversion: &mut Conve
                 .iter()
                 .find(|other| other.name == service.name)
                 .and_then(|other| other.objects.last());
-            let (Some(placed), Some(workload)) = (placed, service.objects.last_mut()) else { continue };
+            let (Some(placed), Some(pod)) = (placed, service.objects.last_mut().and_then(template_mut)) else {
+                continue;
+            };
             for (part, key) in [("metadata", "labels"), ("spec", "nodeSelector"), ("spec", "affinity")] {
-                if let Some(value) = placed["spec"]["template"][part].get(key) {
-                    workload["spec"]["template"][part][key] = value.clone();
+                if let Some(value) = template(placed)[part].get(key) {
+                    pod[part][key] = value.clone();
                 }
             }
         }
@@ -82,18 +103,25 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     }
     let services = top.named("services")?;
     ensure!(!services.is_empty(), "the file defines no services; put them under `services:`");
-    top.rest.retain(|key, _| key != "version" && key != "name");
+    top.rest.retain(|key, _| key != "version" && key != "name" && key != "jobs");
     unsupported::report(&mut context, top)?;
-    context.result.defined = services.iter().map(|(name, _)| dns_label(name)).collect();
+    let deployable = services.iter().filter(|(_, fields)| !schedules::is_manual_job(fields));
+    context.result.defined = deployable.map(|(name, _)| dns_label(name)).collect();
     context.share(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": settings.namespace}}));
 
     context.result.named_networks = Some(network::named_networks(&context)?);
 
-    let mut drafts = select(&mut context, services)?;
+    let selected = select(&mut context, services)?;
+    let mut drafts = schedules::expand(&mut context, selected)?;
     service_names::convert(&mut context, &mut drafts)?;
     let mut pods: Vec<Draft> = Vec::new();
     for (_, mut draft) in drafts {
+        let steps = pre_start::take(&context, &mut draft)?;
         convert_service(&mut context, &mut draft, &pods)?;
+        for step in steps {
+            convert_step(&mut context, &mut draft, step, &mut pods)?;
+        }
+
         match pods.iter_mut().find(|pod| Some(&pod.service.name) == draft.host.as_ref()) {
             Some(host) => {
                 workload::convert_guest(&mut context, &mut draft)?;
@@ -108,8 +136,16 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     for mut draft in pods {
         addresses::convert(&mut context, &mut draft)?;
         network::open_ports(&mut draft);
+        pre_start::mark_service(&context.result.services, &mut draft);
         workload::convert(&mut context, &mut draft)?;
+        pre_start::mark_steps(&mut context.result.services, &draft.service);
         unsupported::report(&mut context, draft.fields)?;
+
+        if let Some(whole) = &draft.service.part_of {
+            for object in &mut draft.service.objects {
+                meta::set_label(object, PART_OF_LABEL, whole);
+            }
+        }
         if settings.one_off.as_ref() == Some(&draft.service.name) {
             for object in &mut draft.service.objects {
                 meta::set_label(object, ONE_OFF_LABEL, "true");
@@ -130,12 +166,50 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     Ok(context.result)
 }
 
+/// Adds a step of `pre_start` to the pods, or to the pod of its service.
+fn convert_step(
+    context: &mut Context<'_>,
+    owner: &mut Draft,
+    step: Draft,
+    pods: &mut Vec<Draft>,
+) -> anyhow::Result<()> {
+    let is_job = step.host.is_none();
+    if is_job && owner.replicas == 0 {
+        return Ok(());
+    }
+
+    let mut named = [(step.service.name.clone(), step)];
+    if is_job {
+        service_names::convert(context, &mut named)?;
+    }
+    let [(name, mut step)] = named;
+
+    let image = &owner.container["image"];
+    let has_same_image = *step.fields.rest.entry("image").or_insert_with(|| image.clone()) == *image;
+    convert_service(context, &mut step, pods)?;
+    pre_start::share_mounts(owner, &mut step);
+    if has_same_image {
+        // The service's entry specifies whether the image is built or pulled.
+        context.result.images.retain(|image| image.service != name);
+    }
+
+    if is_job {
+        pre_start::append(owner, &mut step)?;
+        pods.push(step);
+        return Ok(());
+    }
+    workload::convert_guest(context, &mut step)?;
+    unsupported::report(context, step.fields.clone())?;
+    shared_pods::join(owner, step)
+}
+
 fn convert_service(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draft]) -> anyhow::Result<()> {
     container::convert(context, draft)?;
     traefik::convert(context, draft)?;
     sites::convert(context, draft)?;
     workload::count_pods(context, draft)?;
     security::convert(context, draft)?;
+    ulimits::convert(context, draft)?;
     volumes::convert(context, draft)?;
     devices::convert(context, draft)?;
     files::convert(context, draft)?;

@@ -6,6 +6,7 @@
 use crate::names::{dns_label, hash};
 use crate::output::{Service, Settings};
 use crate::pins::containers;
+use crate::template::{template, template_mut};
 use sha2::{Digest as _, Sha256};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -60,7 +61,7 @@ pub fn rename(copy: &mut Value, name: &str) {
 }
 
 fn is_running(version: &Value, workloads: &[Value]) -> bool {
-    workloads.iter().any(|workload| is_used_by(version, &workload["spec"]["template"]))
+    workloads.iter().any(|workload| is_used_by(version, template(workload)))
 }
 
 /// Gives a Secret the salt of its live versions, or a new one. Content that an earlier release has deployed stays
@@ -111,7 +112,7 @@ fn redirect(workload: &mut Value, from: &str, to: &str) {
     }
 
     for list in lists {
-        let entries = workload.pointer_mut(&format!("/spec/template/spec{list}")).and_then(Value::as_array_mut);
+        let entries = template_mut(workload).and_then(|pod| pod.pointer_mut(&format!("/spec{list}"))?.as_array_mut());
         for entry in entries.into_iter().flatten() {
             for pointer in REFERENCES {
                 if let Some(name) = entry.pointer_mut(pointer).filter(|name| name.as_str() == Some(from)) {
@@ -127,7 +128,7 @@ pub fn assign_versions(service: &mut Service, live: &[Value]) {
     let Some((workload, parts)) = service.objects.split_last_mut() else { return };
 
     for copy in parts {
-        if !is_copy(copy) || !is_used_by(copy, &workload["spec"]["template"]) {
+        if !is_copy(copy) || !is_used_by(copy, template(workload)) {
             continue;
         }
 

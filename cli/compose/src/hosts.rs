@@ -77,7 +77,11 @@ fn entries(fields: &mut Fields) -> anyhow::Result<Vec<String>> {
 
 /// Adds the names to an otherwise complete pod. A pod that an earlier version deployed without them stays as it is,
 /// because its replacement would lack its files.
-pub fn apply(context: &mut Context<'_>, draft: &mut Draft) {
+pub fn apply(context: &mut Context<'_>, draft: &mut Draft, replicas: u32) {
+    if replicas > 1 && draft.pod["hostname"] == draft.service.name.as_str() {
+        draft.pod.as_object_mut().map(|pod| pod.shift_remove("hostname"));
+    }
+
     let hosts = std::mem::take(&mut draft.hosts);
     if is_from_earlier_version(context, draft) {
         if hosts.full_name.is_some() || !hosts.node_names.is_empty() {
@@ -100,7 +104,7 @@ pub fn apply(context: &mut Context<'_>, draft: &mut Draft) {
     }
 
     // A program may bind to one of its names before cluster DNS knows of the pod. Replicas need the names of all.
-    let is_single = draft.replicas == 1 && !draft.is_global && draft.pod["hostNetwork"] != true;
+    let is_single = replicas == 1 && !draft.is_global && draft.pod["hostNetwork"] != true;
     let aliases = hosts.aliases.into_iter().filter(|_| is_single);
     let short = draft.pod["hostname"].as_str().map(str::to_owned);
 

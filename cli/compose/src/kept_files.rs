@@ -10,7 +10,7 @@ use skiff_types::meta;
 /// Puts the key on a complete pod, and on the Service that the files last as long as.
 pub fn annotate(context: &Context<'_>, draft: &mut Draft) {
     let settings = context.settings;
-    if settings.one_off.as_ref() == Some(&draft.service.name) {
+    if context.is_transient(draft) {
         return;
     }
     let Some(nonce) = settings.nonce else { return draft.annotate(KEEP_FILES, "true") };

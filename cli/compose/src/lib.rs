@@ -25,6 +25,7 @@ mod fields;
 mod files;
 mod hosts;
 pub mod inert;
+mod jobs;
 mod kept_files;
 mod load;
 mod merge;
@@ -35,15 +36,21 @@ mod origin;
 mod output;
 pub mod pins;
 mod ports;
+mod pre_start;
 mod record;
+mod schedules;
 mod security;
 mod select;
 mod service_names;
 mod shared_pods;
 mod sites;
 mod spelling;
+mod strategy;
 mod tags;
+mod template;
 mod traefik;
+mod ulimits;
+mod unchanged;
 mod unsupported;
 mod variables;
 pub mod version;
@@ -58,8 +65,9 @@ pub use convert::{convert, restrain};
 pub use load::{Project, Source};
 pub use merge::absolute;
 pub use names::{
-    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, HELPER_LABEL, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL, PARTS,
-    PROJECT_LABEL, RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, STOPPED, WORKLOADS, api_version, dns_label, hash,
+    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, HELPER_LABEL, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL,
+    PART_OF_LABEL, PARTS, PROJECT_LABEL, RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, STOPPED, WORKLOADS, api_version,
+    dns_label, hash,
 };
 pub use one_off::OneOff;
 pub use origin::{Origin, repository_id};
@@ -67,3 +75,4 @@ pub use output::{Acme, Build, Condition, Conversion, External, HOSTNAME, Image, 
 pub use record::{Place, Record};
 pub use sites::{SITE_ANNOTATION, has_sites, is_site};
 pub use skiff_folders::is_system_path;
+pub use template::{template, template_mut};

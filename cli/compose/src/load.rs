@@ -1,6 +1,7 @@
 //! Finds a project's files, and reads them into one document.
 
 use crate::fields::{Fields, scalar};
+use crate::jobs;
 use crate::merge::{absolute, long_form, make_absolute, merge, normalize};
 use crate::names::dns_label;
 use crate::tags::Tags;
@@ -11,6 +12,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The sections whose entries describe containers.
+const SECTIONS: [&str; 2] = ["services", "jobs"];
 /// Bounds chains of `extends` and `include`, which also ends cycles.
 const DEPTH_MAX: usize = 16;
 
@@ -65,6 +68,15 @@ impl Project {
         services.filter(|(_, service)| is_enabled(service)).map(|(name, _)| name.clone()).collect()
     }
 
+    /// The jobs that `run` completes before a job. Fails if one of them runs only on its schedule.
+    pub fn jobs_before(&self, name: &str) -> anyhow::Result<Vec<String>> {
+        let earlier = jobs::prerequisites(&self.document, name)?;
+        for job in earlier.iter().map(String::as_str).chain([name]) {
+            jobs::ensure_can_be_run(&self.document, job)?;
+        }
+        Ok(earlier)
+    }
+
     /// The PVCs of the named volumes that an enabled service mounts, and that are not external.
     pub fn own_claims(&self, profiles: &[String]) -> Vec<String> {
         let services = self.enabled_services(profiles);
@@ -93,6 +105,7 @@ impl Project {
                 mount.retain(|key, _| key != "relative");
             }
         }
+        jobs::leave_services(&mut document);
         escape_dollars(&mut document);
         document
     }
@@ -119,6 +132,7 @@ impl Source {
     pub fn load(&self) -> anyhow::Result<Project> {
         let (mut project, files) = self.locate()?;
         project.document = read_all(&files, &project.dir, &project.variables, 0)?;
+        jobs::join_services(&mut project.document)?;
         Ok(project)
     }
 
@@ -212,6 +226,7 @@ fn parse_text(file: &Path, text: &str) -> anyhow::Result<(Value, Tags)> {
     let tags =
         if has_tags { serde_yaml::from_str_with_options(text, options()).map_err(explain)? } else { Tags::default() };
     tags.remove_reset(&mut document);
+    tags.mark_steps(&mut document);
     Ok((document, tags))
 }
 
@@ -238,9 +253,11 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value
     let (mut document, tags) = parse(file)?;
     let mut prepare = || {
         interpolate(&mut document, "", variables)?;
-        for (name, service) in members(&mut document, "services") {
-            let service = service.as_object_mut().with_context(|| format!("services.{name} is not a mapping"))?;
-            normalize(service, dir).map_err(|error| anyhow!("services.{name}.{error:#}"))?;
+        for section in SECTIONS {
+            for (name, service) in members(&mut document, section) {
+                let service = service.as_object_mut().with_context(|| format!("{section}.{name} is not a mapping"))?;
+                normalize(service, dir).map_err(|error| anyhow!("{section}.{name}.{error:#}"))?;
+            }
         }
         for key in ["secrets", "configs"] {
             for (_, definition) in members(&mut document, key) {
@@ -260,8 +277,10 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
     for file in files {
         let written = read(file, dir, variables)?;
         let mut document = written.0.clone();
-        for (name, service) in members(&mut document, "services") {
-            *service = resolve_extends(&written, name, dir, variables, 0)?;
+        for section in SECTIONS {
+            for (name, service) in members(&mut document, section) {
+                *service = resolve_extends(&written, section, name, dir, variables, 0)?;
+            }
         }
 
         let mut document = Fields::new(String::new(), document)?;
@@ -287,34 +306,35 @@ fn load_include(mut include: Fields, dir: &Path, outer: &Variables, depth: usize
     Ok(document)
 }
 
-/// A service of `document`, merged into those that it extends.
+/// A service or job of `document`, merged into those that it extends.
 fn resolve_extends(
     document: &(Value, Tags),
+    section: &str,
     name: &str,
     dir: &Path,
     variables: &Variables,
     depth: usize,
 ) -> anyhow::Result<Value> {
-    ensure!(depth < DEPTH_MAX, "services.{name}.extends forms a cycle");
-    let Some(mut service): Option<Map> = document.0["services"][name].as_object().cloned() else {
-        bail!("`extends` names the service {name}, which its file does not define")
+    ensure!(depth < DEPTH_MAX, "{section}.{name}.extends forms a cycle");
+    let Some(mut service): Option<Map> = document.0[section][name].as_object().cloned() else {
+        bail!("`extends` names the {} {name}, which its file does not define", section.trim_end_matches('s'))
     };
     let Some(mut extends) = service.shift_remove("extends") else { return Ok(service.into()) };
 
-    let path = format!("services.{name}.extends");
+    let path = format!("{section}.{name}.extends");
     long_form(&mut extends, "service").context(path.clone())?;
     let mut extends = Fields::new(path, extends)?;
     let parent = extends.required("service")?;
 
     let mut base = match extends.text("file")?.map(|file| absolute(dir, &file)) {
-        None => resolve_extends(document, &parent, dir, variables, depth + 1)?,
+        None => resolve_extends(document, section, &parent, dir, variables, depth + 1)?,
         Some(file) => {
             let dir = file.parent().unwrap_or(dir);
-            resolve_extends(&read(&file, dir, variables)?, &parent, dir, variables, depth + 1)?
+            resolve_extends(&read(&file, dir, variables)?, section, &parent, dir, variables, depth + 1)?
         }
     };
 
-    document.1.remove_replaced(&mut base, &["services", name]);
+    document.1.remove_replaced(&mut base, &[section, name]);
     merge("", &mut base, service.into());
     Ok(base)
 }

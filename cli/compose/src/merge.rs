@@ -42,6 +42,13 @@ pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
                 make_absolute(dir, Some(item));
                 Ok(())
             }),
+            "pre_start" => change_items(value, |step| {
+                normalize(step.as_object_mut().context("a step is not a mapping; write `- command: ...`")?, dir)
+            }),
+            "triggers" => match value.get_mut("schedule").filter(|list| !list.is_null()) {
+                Some(list) => change_items(list, |entry| long_form(entry, "cron")),
+                None => Ok(()),
+            },
             "dns" | "dns_search" | "tmpfs" => change_items(value, |_| Ok(())),
             _ => Ok(()),
         };

@@ -11,6 +11,10 @@ pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
 pub const DEPENDS_ON_ANNOTATION: &str = "compose.skiff.dev/depends-on";
 /// On a workload: the comma-separated dependencies with `restart: true`.
 pub const RESTARTS_WITH_ANNOTATION: &str = "compose.skiff.dev/restarts-with";
+/// On the objects of a `pre_start` step: its service. On those of a schedule: its job.
+pub const PART_OF_LABEL: &str = "compose.skiff.dev/part-of";
+/// On the Job of a step: changes with each version of its service.
+pub const PREPARES_ANNOTATION: &str = "compose.skiff.dev/prepares";
 /// On the objects of `run`.
 pub const ONE_OFF_LABEL: &str = "compose.skiff.dev/one-off";
 /// On a Service: the `ADDRESS:PORT/PROTOCOL` entries that `up` publishes on the nodes' loopback.
@@ -23,7 +27,7 @@ pub const HELPER_LABEL: &str = "compose.skiff.dev/helper";
 /// A Deployment's annotation with the replicas to restore, and a node label that no node has, for a DaemonSet.
 pub const STOPPED: &str = "compose.skiff.dev/stopped";
 
-pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
+pub const WORKLOADS: [&str; 4] = ["Deployment", "DaemonSet", "Job", "CronJob"];
 /// What a service has besides its workload.
 pub const PARTS: [&str; 5] = ["Ingress", "Service", "NetworkPolicy", "ConfigMap", "Secret"];
 
@@ -60,7 +64,7 @@ pub fn for_path(service: &str, path: &str) -> String {
 pub fn api_version(kind: &str) -> &'static str {
     match kind {
         "Deployment" | "DaemonSet" => "apps/v1",
-        "Job" => "batch/v1",
+        "Job" | "CronJob" => "batch/v1",
         "NetworkPolicy" | "Ingress" => "networking.k8s.io/v1",
         _ => "v1",
     }

@@ -3,7 +3,7 @@
 use crate::load::Project;
 use crate::merge::{merge, normalize};
 use crate::names::built_image;
-use crate::sites;
+use crate::{jobs, sites};
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
 use std::path::Path;
@@ -34,7 +34,7 @@ impl OneOff {
         // It must receive none of the service's traffic.
         keys.retain(|key, _| match key.as_str() {
             "ports" => self.has_service_ports,
-            sites::KEY => false,
+            sites::KEY | jobs::TRIGGERS | "pre_start" => false,
             key => !matches!(key, "container_name" | "hostname" | "labels" | "label_file" | "scale" | "healthcheck"),
         });
         if let Some(Value::Object(networks)) = keys.get_mut("networks") {

@@ -5,8 +5,10 @@ use crate::inert::Restraint;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, api_version, selector};
 use crate::record::Record;
+use crate::template::template;
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
+use skiff_types::ulimits::Ulimit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -57,6 +59,10 @@ pub struct Settings {
     /// When this deployment began.
     pub started_at: Option<SystemTime>,
     pub acme: Acme,
+    /// Whether the namespace enforces the level baseline or restricted.
+    pub has_pod_security: bool,
+    /// The services that were scaled down to one replica, and get lasting anonymous volumes with this edit.
+    pub settling: Vec<String>,
     /// A quota leaves no room for the Services of stable addresses.
     pub omits_addresses: bool,
     /// The addresses of the nodes, including those from which they connect to pods.
@@ -81,7 +87,7 @@ pub struct Conversion {
     pub shared: Vec<Value>,
     /// Each service follows those that it depends on.
     pub services: Vec<Service>,
-    /// The label values of all services in the files, converted or not.
+    /// The label values of all services and scheduled jobs in the files, converted or not.
     pub defined: Vec<String>,
     pub warnings: Vec<String>,
     /// Those of the warnings that are about variables which are not set.
@@ -104,7 +110,7 @@ pub struct Conversion {
     pub named_networks: Option<Vec<String>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Service {
     /// The value of the service label, and the workload's name.
     pub name: String,
@@ -121,6 +127,19 @@ pub struct Service {
     pub mounted_image_volumes: Vec<String>,
     /// Whether a failed update returns to the previous release.
     pub rolls_back: bool,
+    /// The service of a `pre_start` step, or the job of a schedule.
+    pub part_of: Option<String>,
+    /// It stops before an update only because it has data and the file specifies no order.
+    pub could_start_first: bool,
+    /// Its `pre_start` steps must not use its data while it runs.
+    pub stops_for_steps: bool,
+}
+
+impl Service {
+    /// Whether it runs the service or job with this label, or a part of that.
+    pub fn includes(&self, name: &str) -> bool {
+        self.guests.iter().chain(&self.part_of).chain([&self.name]).any(|own| own == name)
+    }
 }
 
 /// An entry of a Secret or ConfigMap that the user creates.
@@ -176,6 +195,7 @@ pub struct Context<'p> {
 }
 
 /// A bind mount or an NFS export, which may have files below a `VOLUME` of the image.
+#[derive(Clone)]
 pub struct Folder {
     pub target: PathBuf,
     /// The same files on this machine, if it has them.
@@ -183,12 +203,37 @@ pub struct Folder {
     pub is_read_only: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum UpdateOrder {
+    StartFirst,
+    StopFirst,
+}
+
+/// An entry of a job's `triggers.schedule`.
+#[derive(Clone, PartialEq)]
+pub struct Schedule {
+    pub cron: String,
+    pub time_zone: Option<String>,
+    pub queues: bool,
+    pub skips_missed: bool,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub enum Role {
+    #[default]
+    Service,
+    /// A step of `pre_start`.
+    Step,
+    Scheduled(Schedule),
+}
+
 /// One service while it is converted.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Draft {
     /// The keys that are left.
     pub fields: Fields,
     pub service: Service,
+    pub role: Role,
     /// The pod's metadata, its spec, and its own container.
     pub metadata: Value,
     pub pod: Value,
@@ -201,8 +246,14 @@ pub struct Draft {
     pub starts_first: bool,
     /// It runs on every node.
     pub is_global: bool,
-    /// An old and a new pod must not run at once, because of their data, devices or host ports.
+    /// An old and a new pod must not run at once, because of their devices or host ports.
     pub is_exclusive: bool,
+    /// It has a PVC, or writes to a folder that outlives its pods.
+    pub has_data: bool,
+    pub anonymous_claims: Vec<String>,
+    pub order: Option<UpdateOrder>,
+    /// By container.
+    pub ulimits: BTreeMap<String, Vec<Ulimit>>,
     pub replicas: u32,
     pub folders: Vec<Folder>,
     /// Where it has to run because of the services that share its volumes.
@@ -220,7 +271,7 @@ pub struct Draft {
 }
 
 /// The names for a pod's `/etc/hosts` whose addresses only its node knows.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct HostNames {
     /// `hostname`, if it has dots.
     pub dotted_hostname: Option<String>,
@@ -233,6 +284,18 @@ pub struct HostNames {
 }
 
 impl Draft {
+    pub fn new(project: &str, label: String, fields: Fields) -> Draft {
+        Draft {
+            fields,
+            metadata: json!({"labels": selector(project, &label)}),
+            // Docker gives containers neither API credentials nor variables such as DB_PORT=tcp://10.43.0.5:3306.
+            pod: json!({"automountServiceAccountToken": false, "enableServiceLinks": false}),
+            container: json!({"name": label}),
+            service: Service { name: label, ..Service::default() },
+            ..Draft::default()
+        }
+    }
+
     /// Appends to a comma-separated annotation of the pod.
     pub fn annotate(&mut self, key: &str, item: &str) {
         let list = &mut self.metadata["annotations"][key];
@@ -301,8 +364,7 @@ impl<'p> Context<'p> {
     /// The workload in the cluster that runs a service, and the service's container in it.
     pub fn deployed(&self, draft: &Draft) -> Option<(&'p Value, &'p Value)> {
         self.settings.deployed.iter().find_map(|workload| {
-            let lists =
-                ["containers", "initContainers"].map(|list| workload["spec"]["template"]["spec"][list].as_array());
+            let lists = ["containers", "initContainers"].map(|list| template(workload)["spec"][list].as_array());
             Some((
                 workload,
                 lists
@@ -312,6 +374,11 @@ impl<'p> Context<'p> {
                     .find(|container| container["name"] == draft.service.name.as_str())?,
             ))
         })
+    }
+
+    /// Whether each run gets a new container, which needs no lasting address or files: with `run`, a step or a job.
+    pub fn is_transient(&self, draft: &Draft) -> bool {
+        draft.role != Role::Service || self.settings.one_off.as_ref() == Some(&draft.service.name)
     }
 
     /// The configuration of a service's image, or null if it is unknown.

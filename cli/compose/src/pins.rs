@@ -4,8 +4,9 @@
 
 use crate::names::HASH_ANNOTATION;
 use crate::output::Conversion;
+use crate::template::{template, template_mut};
 use skiff_json::Value;
-use skiff_types::compose::KEEP_FILES;
+use skiff_types::compose::{IMAGE_IDS, KEEP_FILES};
 use skiff_types::meta;
 
 /// The key of an image's digest in the record. Its value is null if the image cannot be pinned.
@@ -17,11 +18,11 @@ pub fn without_digest(image: &str) -> &str {
 }
 
 pub(crate) fn containers(workload: &Value) -> impl Iterator<Item = &Value> {
-    CONTAINER_LISTS.into_iter().flat_map(|list| meta::list_at(workload, &["spec", "template", "spec", list]))
+    CONTAINER_LISTS.into_iter().flat_map(|list| meta::list_at(template(workload), &["spec", list]))
 }
 
 fn containers_mut(workload: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let fields = workload.pointer_mut("/spec/template/spec").and_then(Value::as_object_mut).into_iter().flatten();
+    let fields = template_mut(workload).and_then(|pod| pod.get_mut("spec")?.as_object_mut()).into_iter().flatten();
     let lists = fields.filter(|(key, _)| CONTAINER_LISTS.contains(&key.as_str()));
     lists.filter_map(|(_, list)| list.as_array_mut()).flatten()
 }
@@ -44,9 +45,9 @@ pub fn add_digests(workload: &mut Value, digest_of: impl Fn(&str, &str) -> Optio
 /// Gives an unchanged workload the images of its live version, pinned or not, so that a pin alone replaces no pod.
 pub fn keep_deployed_images(workload: &mut Value, deployed: &[Value]) {
     let is_unchanged = |live: &&Value| {
-        let templates = [&*workload, *live].map(|version| &version["spec"]["template"]);
+        let templates = [&*workload, *live].map(template);
         let is_equal = |key| meta::annotation(templates[0], key) == meta::annotation(templates[1], key);
-        meta::name(live) == meta::name(workload) && is_equal(KEEP_FILES) && is_equal(HASH_ANNOTATION)
+        meta::name(live) == meta::name(workload) && [KEEP_FILES, HASH_ANNOTATION, IMAGE_IDS].into_iter().all(is_equal)
     };
     let Some(live) = deployed.iter().find(is_unchanged) else { return };
 

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
 use skiff_types::meta;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -37,6 +37,9 @@ pub struct Record {
     pub images: BTreeMap<String, Value>,
     /// How often each service was recreated on request.
     pub recreations: BTreeMap<String, u64>,
+    /// The services whose pods have the `ulimits` of their file, which earlier releases ignored.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub with_ulimits: BTreeSet<String>,
     /// The class of new PVCs.
     pub storage_class: Option<String>,
     /// Whether Traefik's labels become Ingresses.

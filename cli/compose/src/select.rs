@@ -1,12 +1,11 @@
 //! Selects a project's services by name and profile, and orders them by `depends_on`.
 
 use crate::fields::Fields;
-use crate::names::{dns_label, selector};
-use crate::output::{Condition, Context, Draft, Service};
+use crate::names::dns_label;
+use crate::output::{Condition, Context, Draft};
 use crate::shared_pods::host_of;
-use crate::unsupported;
+use crate::{jobs, schedules, unsupported};
 use anyhow::{Context as _, bail, ensure};
-use skiff_json::json;
 use std::collections::BTreeMap;
 
 /// The wanted services and their dependencies, in start order, with their names in the file. The services that share a
@@ -14,7 +13,10 @@ use std::collections::BTreeMap;
 pub fn select(context: &mut Context<'_>, mut services: Vec<(String, Fields)>) -> anyhow::Result<Vec<(String, Draft)>> {
     let settings = context.settings;
     let mut enabled = context.project.enabled_services(&settings.profiles);
-    for (_, fields) in &mut services {
+    for (name, fields) in &mut services {
+        if fields.rest.contains_key(jobs::TRIGGERS) {
+            fields.path = format!("jobs.{name}");
+        }
         fields.texts("profiles")?;
     }
 
@@ -71,18 +73,20 @@ impl Order<'_> {
 
     /// Starts the draft of a service in the pod of `host`, and visits its dependencies.
     fn draft(&mut self, context: &mut Context<'_>, name: &str, host: &str) -> anyhow::Result<Draft> {
-        let label = dns_label(name);
-        let mut draft = Draft {
-            fields: self.services[name].clone(),
-            metadata: json!({"labels": selector(&context.project.name, &label)}),
-            // Docker gives containers neither API credentials nor variables such as DB_PORT=tcp://10.43.0.5:3306.
-            pod: json!({"automountServiceAccountToken": false, "enableServiceLinks": false}),
-            container: json!({"name": label}),
-            service: Service { name: label, ..Service::default() },
-            ..Draft::default()
-        };
+        let mut draft = Draft::new(&context.project.name, dns_label(name), self.services[name].clone());
+        // Only `run` starts it, and its dependencies with it.
+        if schedules::is_manual_job(&draft.fields) {
+            return Ok(draft);
+        }
 
         for (other, mut settings) in draft.fields.named("depends_on")? {
+            if jobs::is_job(&context.project.document["services"][other.as_str()]) {
+                if draft.fields.rest.contains_key(jobs::TRIGGERS) {
+                    context.warn(format!("{}: only `run` runs that job first, and a schedule does not", settings.path));
+                }
+                continue;
+            }
+
             let condition = settings.parsed("condition", "a condition such as service_healthy", |text| match text {
                 "service_started" => Some(Condition::Started),
                 "service_healthy" => Some(Condition::Healthy),

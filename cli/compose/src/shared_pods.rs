@@ -1,7 +1,7 @@
 //! `network_mode: service:NAME`: such a service, the guest, becomes a container in the pod of that service, its host.
 
 use crate::fields::Fields;
-use crate::output::{Draft, push};
+use crate::output::{Draft, Role, UpdateOrder, push};
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::Value;
 use skiff_types::keys::IMAGE_USER;
@@ -59,7 +59,18 @@ pub fn join(host: &mut Draft, mut guest: Draft) -> anyhow::Result<()> {
         host.service.objects.push(object);
     }
     host.service.guests.push(guest.service.name);
-    host.guests.push(guest.container);
+    if guest.role == Role::Step {
+        push(&mut host.pod["initContainers"], guest.container);
+    } else {
+        host.guests.push(guest.container);
+        // The host's start-first does not cover the data of a guest.
+        if guest.order == Some(UpdateOrder::StopFirst) || (guest.has_data && guest.order.is_none()) {
+            host.order = Some(UpdateOrder::StopFirst);
+        }
+    }
+
+    host.ulimits.extend(guest.ulimits);
+    host.has_data |= guest.has_data;
     host.admitted.extend(guest.admitted);
     host.is_exclusive |= guest.is_exclusive;
     host.starts_first |= guest.starts_first;

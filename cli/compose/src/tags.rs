@@ -1,8 +1,11 @@
 //! The YAML tags `!reset` and `!override`, which discard the value that an earlier file gave a key.
 
-use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_yaml::Tagged;
-use skiff_json::Value;
+use skiff_json::{Value, json};
+
+/// In a step of `pre_start`: the paths of its tagged keys, which it does not inherit from its service.
+const NOT_INHERITED: &str = "x-skiff-not-inherited";
 
 /// The tagged keys of a document.
 #[derive(Default)]
@@ -21,6 +24,24 @@ impl Tags {
         }
     }
 
+    /// Notes the tags of each step in the step, which inherits only once all files are merged.
+    pub fn mark_steps(&self, document: &mut Value) {
+        for tag in self.0.iter().filter(|tag| tag.path.len() > 4 && tag.path[2] == "pre_start") {
+            let (place, key) = tag.path.split_at(4);
+            let Some(step) = document.pointer_mut(&format!("/{}", place.join("/"))).filter(|step| step.is_object())
+            else {
+                continue;
+            };
+
+            if tag.is_reset {
+                remove(step, key);
+            }
+            let mut paths = step[NOT_INHERITED].as_array().cloned().unwrap_or_default();
+            paths.push(json!(key));
+            step[NOT_INHERITED] = json!(paths);
+        }
+    }
+
     /// Removes all tagged keys from `base`, which is the earlier value at `prefix`.
     pub fn remove_replaced(&self, base: &mut Value, prefix: &[&str]) {
         for tag in &self.0 {
@@ -30,6 +51,12 @@ impl Tags {
                 remove(base, rest);
             }
         }
+    }
+}
+
+pub fn remove_replaced_by_step(inherited: &mut Value, step: &Value) {
+    for path in step[NOT_INHERITED].as_array().into_iter().flatten().filter_map(Value::as_array) {
+        remove(inherited, &Vec::from_iter(path.iter().filter_map(Value::as_str).map(str::to_owned)));
     }
 }
 
@@ -68,11 +95,17 @@ impl<'de> Visitor<'de> for Tags {
         Ok(self)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Tags, A::Error> {
-        while let Some(Tagged(IgnoredAny, tag)) = items.next_element()? {
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Tags, A::Error> {
+        for index in 0_usize.. {
+            let Some(Tagged(Tags(mut below), tag)) = items.next_element()? else { break };
             if let Some(tag) = tag.filter(|tag| is_local(tag)) {
                 return Err(A::Error::custom(format!("{tag} has no effect on a list item; put !override on the list")));
             }
+
+            for tag in &mut below {
+                tag.path.insert(0, index.to_string());
+            }
+            self.0.extend(below);
         }
         Ok(self)
     }

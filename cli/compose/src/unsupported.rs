@@ -22,13 +22,13 @@ const IGNORED: &str = "additional_contexts attach attachable blkio_config cache_
     isolation label_file labels link_local_ips logging mac_address max_attempts max_replicas_per_node \
     mem_swappiness memswap_limit models network oom_kill_disable oom_score_adj pids pids_limit platforms preferences \
     priority privileged provenance pull_refresh_after recursive rollback_config sbom shm_size ssh storage_opt tags \
-    uid ulimits use_api_socket uts window";
+    uid use_api_socket uts window";
 
 /// Common keys, for suggestions.
 const HONOURED: &str = "build cap_add cap_drop command configs container_name depends_on deploy entrypoint env_file \
     environment expose healthcheck hostname image interval limits memory network_mode networks ports privileged \
     read_only replicas resources restart retries secrets security_opt services start_period target timeout user \
-    volumes working_dir";
+    volumes working_dir jobs pre_start schedule timezone ulimits";
 
 pub fn report(context: &mut Context<'_>, fields: Fields) -> anyhow::Result<()> {
     for key in fields.rest.keys() {

@@ -102,7 +102,7 @@ pub fn claim_of(volume: &Value) -> Option<&str> {
 pub fn add(draft: &mut Draft, source: Value, mount: Value, is_copied_up: bool) {
     let claim = claim_of(&source).map(str::to_owned);
     let is_shared = source.get("hostPath").or(source.get("nfs")).is_some();
-    draft.is_exclusive |= claim.is_some() || (is_shared && mount["readOnly"] != true);
+    draft.has_data |= claim.is_some() || (is_shared && mount["readOnly"] != true);
 
     let name = claim.unwrap_or_else(|| for_path(&draft.service.name, meta::str_at(&mount, &["mountPath"])));
     if is_copied_up && source.get("persistentVolumeClaim").or(source.get("ephemeral")).is_some() {
@@ -150,11 +150,11 @@ fn is_renewed(context: &Context<'_>, draft: &Draft) -> bool {
         && (selected.is_empty() || selected.iter().any(|name| dns_label(name) == draft.service.name))
 }
 
-/// The volume of a mount point without a source. A container of `run` needs none, because it never restarts.
-fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::Result<Option<Value>> {
+/// The volume of a mount point without a source. A transient container needs none, because it never restarts.
+fn anonymous(context: &mut Context<'_>, draft: &mut Draft, target: &str) -> anyhow::Result<Option<Value>> {
     let settings = context.settings;
     let service = &draft.service.name;
-    if settings.one_off.as_ref() == Some(service) {
+    if context.is_transient(draft) {
         return Ok(None);
     }
 
@@ -175,10 +175,14 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
         .or_else(|| claims::predates_records(context, &base).then(|| base.clone()));
     let earlier = earlier.filter(|name| settings.claims.contains_key(name) && !is_renewed(context, draft));
 
+    // The replica that remains after scaling down keeps its pod.
+    let is_ephemeral =
+        deployed_mount(context, draft, target).is_some_and(|(.., volume)| volume["ephemeral"].is_object());
+    let stays_ephemeral = is_ephemeral && !is_renewed(context, draft) && !settings.settling.contains(service);
     // Replicas that are scaled to zero will return, and could not share a PVC.
     let had_many_pods =
         context.deployed(draft).is_some_and(|(workload, _)| workload["spec"]["replicas"].as_u64() > Some(1))
-            || deployed_mount(context, draft, target).is_some_and(|(.., volume)| volume["ephemeral"].is_object());
+            || is_ephemeral;
     let has_many_pods = draft.replicas > 1 || draft.is_global || (draft.replicas == 0 && had_many_pods);
     let name = match earlier {
         Some(name) if has_many_pods && !claims::predates_records(context, &name) => bail!(
@@ -186,7 +190,7 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
              keep that PVC unused, run the command for {service} alone with --renew-anon-volumes"
         ),
         Some(name) => name,
-        None if has_many_pods => {
+        None if has_many_pods || stays_ephemeral => {
             context.warn(format!(
                 "each pod of {service} has its own {target}, which ends with the pod; a named volume would last"
             ));
@@ -197,6 +201,7 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
         None => claims::unused_name(context, &base),
     };
     context.result.record.anonymous.entry(service.clone()).or_default().insert(clean(target), name.clone());
+    draft.anonymous_claims.push(name.clone());
     Ok(Some(claims::add(context, &name, "anonymous")))
 }
 

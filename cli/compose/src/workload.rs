@@ -1,10 +1,10 @@
-//! Wraps a service's pod in a Deployment, DaemonSet or Job, with its replicas, resources and placement.
+//! Wraps a service's pod in a Deployment, DaemonSet, Job or CronJob, with its replicas, resources and placement.
 
 use crate::container::pairs;
 use crate::fields::Fields;
 use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
-use crate::output::{Context, Draft};
-use crate::{colocation, copies, hosts, kept_files, unsupported};
+use crate::output::{Context, Draft, Role, push};
+use crate::{colocation, copies, kept_files, schedules, strategy, unchanged, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
@@ -30,7 +30,7 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
     placement(context, draft, deploy.mapping("placement")?)?;
     annotations(context, draft)?;
     deploy.take("replicas");
-    update_config(context, draft, &mut deploy)?;
+    strategy::read_update_config(context, draft, &mut deploy)?;
     let mode = deploy.text("mode")?;
 
     let mut policy = deploy.mapping("restart_policy")?;
@@ -48,33 +48,6 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
     unsupported::report(context, policy)?;
     unsupported::report(context, deploy)?;
     Ok((mode, restart))
-}
-
-/// A service that has data stops first in any case.
-fn update_config(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Fields) -> anyhow::Result<()> {
-    let mut update = deploy.mapping("update_config")?;
-    match update.text("order")?.as_deref() {
-        Some("stop-first") if draft.replicas == 1 => draft.is_exclusive = true,
-        Some("start-first") if !draft.is_exclusive => {}
-        Some(_) => {
-            update.rest.insert("order".into(), Value::Null);
-        }
-        None => {}
-    }
-
-    match update.text("failure_action")?.as_deref() {
-        Some("rollback") => draft.service.rolls_back = true,
-        None | Some("pause") => {}
-        Some("continue") => {
-            update.rest.insert("failure_action".into(), Value::Null);
-        }
-        Some(other) => bail!("{}: {other:?} is not rollback, pause or continue", update.at("failure_action")),
-    }
-
-    for key in update.rest.keys() {
-        context.warn(format!("{} is not supported and has no effect", update.at(key)));
-    }
-    Ok(())
 }
 
 /// The limit of an `on-failure` policy, where 0 is none.
@@ -108,11 +81,10 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     let (mode, restart) = container(context, draft)?;
     let name = draft.service.name.clone();
     let replicas = draft.replicas;
-    if replicas > 1 && draft.pod["hostname"] == name.as_str() {
-        draft.pod.as_object_mut().map(|pod| pod.shift_remove("hostname"));
-    }
 
-    let is_job = is_awaited(context, &name) || (restart.as_deref() == Some("no") && draft.guests.is_empty());
+    let is_job = draft.role != Role::Service
+        || is_awaited(context, &name)
+        || (restart.as_deref() == Some("no") && draft.guests.is_empty());
     let selector = json!({"matchLabels": selector(&context.project.name, &name)});
     let (kind, mut spec) = match mode.as_deref() {
         Some("global") => ("DaemonSet", json!({"selector": selector})),
@@ -123,8 +95,8 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             ("Job", json!({"parallelism": replicas, "completions": replicas, "backoffLimit": limit}))
         }
         None | Some("replicated") => {
-            let strategy = if draft.is_exclusive { "Recreate" } else { "RollingUpdate" };
-            ("Deployment", json!({"replicas": replicas, "selector": selector, "strategy": {"type": strategy}}))
+            let strategy = strategy::convert(context, draft);
+            ("Deployment", json!({"replicas": replicas, "selector": selector, "strategy": strategy}))
         }
         Some(other) => {
             bail!("{}: {other:?} is not replicated, global or replicated-job", draft.fields.at("deploy.mode"))
@@ -142,12 +114,12 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             container["startupProbe"] = container["readinessProbe"].clone();
             container["startupProbe"]["failureThreshold"] = 1_000_000.into();
         }
-        draft.pod["initContainers"] = json!([container]);
+        push(&mut draft.pod["initContainers"], container);
     } else {
         draft.guests.insert(0, container);
     }
     draft.pod["containers"] = json!(draft.guests);
-    hosts::apply(context, draft);
+    unchanged::complete(context, draft, kind == "Deployment");
     kept_files::annotate(context, draft);
     let own_hash = colocation::apply(context, draft)?;
     spec["template"] = json!({"metadata": draft.metadata.take(), "spec": draft.pod.take()});
@@ -166,6 +138,9 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     }
     if !draft.service.restarts_with.is_empty() {
         workload["metadata"]["annotations"][RESTARTS_WITH_ANNOTATION] = draft.service.restarts_with.join(",").into();
+    }
+    if let Role::Scheduled(schedule) = &draft.role {
+        schedules::apply(schedule, draft.service.part_of.as_ref().unwrap_or(&name), &mut workload);
     }
     draft.service.objects.push(workload);
     Ok(())
@@ -186,6 +161,8 @@ fn resources(context: &mut Context<'_>, draft: &mut Draft, mut section: Fields) 
         [("cpu", cpus(&mut limits)?.or(cpus(fields)?), cpus(&mut reserved)?), ("memory", memory, reserved_memory)];
 
     for (name, limit, request) in amounts {
+        // A step runs beside its service, whose node may have no room for the same reservation twice.
+        let request = request.map(|amount| if draft.role == Role::Step { "0".into() } else { amount });
         // Without a request, Kubernetes would reserve the whole limit.
         if let Some(request) = request.or(limit.as_ref().map(|_| "0".into())) {
             draft.container["resources"]["requests"][name] = request.into();

@@ -90,7 +90,7 @@ fn keys_without_effect_are_named() {
         let warnings = service(keys).unwrap().warnings;
         assert!(warnings.len() == 1 && warnings[0].contains(expect), "{keys}: {warnings:?}");
     };
-    check("ulimits: {nofile: 1}", "services.a.ulimits is not supported");
+    check("ulimits: {files: 1}", "services.a.ulimits.files has no effect");
     check("deploy: {update_config: {delay: 1s}}", "services.a.deploy.update_config.delay");
     check("command: a && b", "ends at `&`");
     check("working_dir: /$NOPE", "NOPE is not set");

@@ -11,7 +11,7 @@ use crate::project::source::{ProjectSource, Selection};
 use anyhow::{Context as _, bail};
 use skiff_client::kinds::{Pod, PodExt as _, PodSpecExt as _, ResourceExt as _};
 use skiff_compose::pins::without_digest;
-use skiff_compose::{Conversion, OneOff, PARTS, literal};
+use skiff_compose::{Conversion, OneOff, PARTS, dns_label, literal};
 use skiff_console::signals::interrupted;
 use skiff_json::{Value, json};
 use skiff_operations::exec::{Input, session};
@@ -33,8 +33,40 @@ pub struct RunOptions {
     pub has_tty: bool,
 }
 
-/// Takes the project's lock until the Job exists, and returns the command's exit code.
+/// Runs the jobs that the service depends on, and then the service. Returns the exit code of the last command.
 pub async fn run(
+    objects: &Objects,
+    project: &ProjectSource,
+    options: &RunOptions,
+    input: Input,
+) -> anyhow::Result<ExitCode> {
+    let mut earlier = project.load()?.jobs_before(&options.one_off.service)?;
+    if options.deploy.no_deps {
+        earlier.clear();
+    }
+
+    for service in earlier {
+        let name = dns_label(&format!("{service}-run-{:08x}", rand::random::<u32>()));
+        let one_off =
+            OneOff { service, name, overrides: json!({"stdin_open": true, "tty": false}), has_service_ports: false };
+        let job = RunOptions {
+            one_off,
+            deploy: options.deploy.clone(),
+            is_detached: false,
+            is_removed: true,
+            has_tty: false,
+        };
+        let code = Box::pin(run_one(objects, project, &job, Box::new(std::io::empty()))).await?;
+        if code != ExitCode::SUCCESS {
+            eprintln!("{} did not run, because the job {} failed", options.one_off.service, job.one_off.service);
+            return Ok(code);
+        }
+    }
+    run_one(objects, project, options, input).await
+}
+
+/// Takes the project's lock until the Job exists, and returns the command's exit code.
+async fn run_one(
     objects: &Objects,
     project: &ProjectSource,
     options: &RunOptions,

@@ -1,7 +1,7 @@
 //! What identifies an object of a project, whether it is held as a type or as JSON of any kind.
 
 use skiff_client::kinds::{Decode, Ingress, PersistentVolumeClaim, Pod, Resource, ResourceExt as _, Service, decode};
-use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, WORKLOADS};
+use skiff_compose::{ONE_OFF_LABEL, PART_OF_LABEL, PROJECT_LABEL, SERVICE_LABEL, WORKLOADS};
 use skiff_json::Value;
 use skiff_types::meta;
 
@@ -33,6 +33,11 @@ pub trait Object {
     /// The Compose service that it belongs to.
     fn service(&self) -> &str {
         self.label_value(SERVICE_LABEL).unwrap_or_default()
+    }
+
+    /// The service of a `pre_start` step, or the job of a schedule.
+    fn part_of(&self) -> Option<&str> {
+        self.label_value(PART_OF_LABEL)
     }
 
     /// Whether `run` created it.

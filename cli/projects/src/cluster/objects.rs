@@ -138,7 +138,11 @@ impl Objects {
 
     /// Objects of the namespace, each with its kind.
     pub async fn select(&self, kind: &str, selector: &Selector) -> Result<Vec<Value>> {
-        let mut items = self.of_kind(kind).list(selector).await?;
+        let mut items = match self.of_kind(kind).list(selector).await {
+            // A role that was written for an earlier release does not cover them.
+            result if kind == "CronJob" => result.if_permitted()?.unwrap_or_default(),
+            result => result?,
+        };
         for item in &mut items {
             item["kind"] = kind.into();
         }

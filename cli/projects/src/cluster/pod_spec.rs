@@ -15,6 +15,11 @@ pub trait ServiceSpec: PodSpecExt {
         self.specs().find(|spec| spec.name == service)
     }
 
+    /// Whether a container is a `pre_start` step with `per_replica`, which runs once in each pod.
+    fn has_step(&self, name: &str) -> bool {
+        self.init_containers().iter().any(|spec| spec.name == name && spec.restart_policy.is_none())
+    }
+
     fn mounts(&self) -> impl Iterator<Item = &VolumeMount> {
         self.specs().flat_map(|spec| spec.volume_mounts.iter().flatten())
     }

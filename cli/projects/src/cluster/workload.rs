@@ -1,9 +1,13 @@
-//! The Deployment, DaemonSet or Job that runs a service, with the fields that the three share.
+//! The Deployment, DaemonSet, Job or CronJob that runs a service, with the fields that they share.
 
 use super::object::{Identity, Object, as_kind};
-use skiff_client::kinds::{DaemonSet, Deployment, Job, ObjectMeta, PodSpec, PodSpecExt, PodTemplateSpec, ResourceExt};
+use skiff_client::kinds::{
+    CronJob, DaemonSet, Deployment, Job, ObjectMeta, PodSpec, PodSpecExt, PodTemplateSpec, ResourceExt,
+};
 use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, STOPPED, Service};
 use skiff_json::Value;
+
+pub use skiff_compose::template;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum WorkloadKind {
@@ -11,6 +15,7 @@ pub enum WorkloadKind {
     Deployment,
     DaemonSet,
     Job,
+    CronJob,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -52,6 +57,12 @@ impl Workload {
             return Some(Workload { kind: WorkloadKind::DaemonSet, metadata, template, ..base });
         }
 
+        if let Some(CronJob { metadata, spec, .. }) = as_kind(object) {
+            let template = spec.job_template.spec.unwrap_or_default().template.into();
+            let is_suspended = spec.suspend == Some(true);
+            return Some(Workload { kind: WorkloadKind::CronJob, metadata, template, is_suspended, ..base });
+        }
+
         let Job { metadata, spec, status } = as_kind(object)?;
         let spec = spec.unwrap_or_default();
         let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
@@ -85,6 +96,32 @@ impl Workload {
 
     pub fn is_job(&self) -> bool {
         self.kind == WorkloadKind::Job
+    }
+
+    /// Whether it is the Job of a `pre_start` step.
+    pub fn is_step(&self) -> bool {
+        self.is_job() && self.part_of().is_some()
+    }
+
+    pub fn is_scheduled(&self) -> bool {
+        self.kind == WorkloadKind::CronJob
+    }
+
+    /// The cron expression of a CronJob, with its time zone if it has one.
+    pub fn schedule(&self) -> Option<String> {
+        let spec = &self.json["spec"];
+        let cron = spec["schedule"].as_str()?;
+        Some(spec["timeZone"].as_str().map_or_else(|| cron.to_owned(), |zone| format!("{cron} {zone}")))
+    }
+
+    /// Whether an update stops no pod before its replacement serves.
+    pub fn starts_first(&self) -> bool {
+        self.json["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"] == 0
+    }
+
+    /// Whether an update stops a pod before it starts one.
+    pub fn stops_first(&self) -> bool {
+        self.is_recreated || self.json["spec"]["strategy"]["rollingUpdate"]["maxSurge"] == 0
     }
 
     /// Whether it is a Job that will start no more pods.
@@ -149,9 +186,4 @@ impl Object for Workload {
     fn label_value(&self, key: &str) -> Option<&str> {
         self.label(key)
     }
-}
-
-/// The pod template of an object of any kind as JSON, or null.
-pub fn template(object: &Value) -> &Value {
-    &object["spec"]["template"]
 }

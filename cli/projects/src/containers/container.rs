@@ -32,6 +32,8 @@ pub enum State {
     Terminating,
     /// Its service is stopped, so it has no pod.
     Stopped,
+    /// A job, with its schedule. Each of its runs is a container of its own.
+    Scheduled(String),
 }
 
 impl State {
@@ -41,7 +43,7 @@ impl State {
             State::Exited(_) | State::Stopped => "exited",
             State::Waiting(reason) if reason == "CrashLoopBackOff" => "restarting",
             State::Terminating => "removing",
-            State::Pending | State::Waiting(_) => "created",
+            State::Pending | State::Waiting(_) | State::Scheduled(_) => "created",
         }
     }
 }
@@ -56,6 +58,7 @@ impl std::fmt::Display for State {
             State::Exited(code) => return write!(f, "Exited ({code})"),
             State::Terminating => "Terminating",
             State::Stopped => "Stopped",
+            State::Scheduled(schedule) => return write!(f, "Scheduled ({schedule})"),
         })
     }
 }

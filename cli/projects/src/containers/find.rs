@@ -13,6 +13,24 @@ pub fn of_pod(pod: &Pod) -> impl Iterator<Item = Container> {
     pod.specs().map(|spec| Container::new(pod, &spec.name))
 }
 
+/// The container names of these services and jobs, and of their steps and further schedules.
+pub async fn names_with_parts(objects: &Objects, services: &[String]) -> failure::Result<Vec<String>> {
+    let mut names: Vec<_> = services.iter().map(|name| dns_label(name)).collect();
+    if names.is_empty() {
+        return Ok(names);
+    }
+
+    // Reading pods and logs needs no right to workloads.
+    for workload in failure::if_permitted(objects.workloads().await)?.unwrap_or_default() {
+        let whole = workload.part_of().unwrap_or(workload.service());
+        if names.iter().any(|name| name == whole) {
+            let parts = workload.specs().filter(|spec| workload.part_of().is_some() || workload.has_step(&spec.name));
+            names.extend(parts.map(|spec| spec.name.clone()).filter(|name| name != whole));
+        }
+    }
+    Ok(names)
+}
+
 /// The containers of these services, or of all.
 pub async fn list(objects: &Objects, services: &[String]) -> failure::Result<Vec<Container>> {
     let pods = objects.pods().await?;

@@ -1,12 +1,13 @@
 //! Prints the merged logs of a project's present and replaced pods, with a prefix on each line.
 
 use super::container::Container;
+use super::find::names_with_parts;
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use anyhow::ensure;
 use jiff::Timestamp;
 use skiff_client::kinds::{Pod, ResourceExt as _};
-use skiff_compose::{ONE_OFF_LABEL, SERVICE_LABEL, dns_label};
+use skiff_compose::{ONE_OFF_LABEL, SERVICE_LABEL};
 use skiff_console::print::print_bytes;
 use skiff_logs::{Follow, Query, Source};
 use skiff_operations::lines::LineReader;
@@ -54,7 +55,7 @@ fn is_replaced(pod: &Source, pods: &[Pod]) -> bool {
 pub async fn print(objects: &Objects, options: &LogOptions) -> anyhow::Result<()> {
     let query = Query {
         label_selector: objects.selector().labels,
-        containers: options.services.iter().map(|name| dns_label(name)).collect::<Vec<_>>().join(","),
+        containers: names_with_parts(objects, &options.services).await?.join(","),
         since_time: options.since,
         tail_lines: options.tail_lines,
         follow: if options.follow { Follow::Always } else { Follow::No },
@@ -77,8 +78,18 @@ pub async fn print(objects: &Objects, options: &LogOptions) -> anyhow::Result<()
     } else {
         print_merged(&objects.api, &query, &format).await?
     };
+    if pods == 0 && has_schedule(objects, &query.containers).await? {
+        eprintln!("no run has left a log yet; `skiff compose ps` shows the schedules");
+        return Ok(());
+    }
     ensure!(pods > 0, "no such pods in the project {}; see `skiff compose ps`", objects.project);
     Ok(())
+}
+
+/// Whether a scheduled job is among these comma-separated names.
+async fn has_schedule(objects: &Objects, names: &str) -> anyhow::Result<bool> {
+    let jobs = objects.list(&["CronJob"]).await?;
+    Ok(jobs.iter().any(|job| names.is_empty() || names.split(',').any(|name| name == job.service())))
 }
 
 /// Follows one container's log. Fails only if the output is closed; an unavailable log gets a warning.

@@ -11,4 +11,4 @@ pub mod logs;
 pub mod unpack;
 
 pub use container::{Container, State};
-pub use find::{all_running, list, of_pod, running, with_stopped};
+pub use find::{all_running, list, names_with_parts, of_pod, running, with_stopped};

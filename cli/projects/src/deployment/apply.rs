@@ -7,11 +7,12 @@ use crate::cluster::waiting;
 use crate::cluster::workload::{Workload, template};
 use crate::network::{joins, ports};
 use crate::plan::update::{self, Preparation};
-use crate::services::{lifecycle, order, previous_nodes};
+use crate::services::{lifecycle, order, previous_nodes, schedules};
 use crate::volumes::earlier;
 use crate::volumes::writers::Writer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_client::kinds::{Pod, decode};
+use skiff_compose::inert::Occasion;
 use skiff_compose::{Condition, Service};
 use skiff_json::{Value, json};
 use skiff_operations::deploy::{DeployError, Journal, SETTLE_TIME};
@@ -27,6 +28,7 @@ impl Deployment<'_> {
             return Ok(());
         }
 
+        goals.retain(|(workload, _)| !workload.is_scheduled());
         goals.sort_by_key(|(workload, _)| workload.service());
         goals.dedup();
         let goals: Vec<_> =
@@ -129,7 +131,9 @@ impl Deployment<'_> {
 
         let pods = &objects.pods().await?;
         let mut applied = Vec::new();
-        for stage in order::in_stages(&self.workloads) {
+        // Jobs are last, so that they keep their version if a migration fails.
+        let (jobs, others): (Vec<_>, Vec<_>) = self.workloads.iter().cloned().partition(Workload::is_scheduled);
+        for stage in [order::in_stages(&others), order::in_stages(&jobs)].concat() {
             let goal = |(name, until): (String, _)| {
                 Some((self.workloads.iter().find(|other| other.service() == name)?, until))
             };
@@ -150,10 +154,24 @@ impl Deployment<'_> {
     /// Returns the stored workload, unless it is not meant to run.
     async fn start(&self, service: &Service, pods: &[Pod], rollout: Rollout) -> anyhow::Result<Option<Workload>> {
         let objects = self.objects;
+        self.make_way_for(service).await?;
+
         let mut started = None;
         for object in &service.objects {
             let wanted = Workload::read(object);
             let before = self.survey.find_workload(object);
+            if wanted.as_ref().is_some_and(|wanted| self.stays_unarmed(wanted)) {
+                let mut stopped = object.clone();
+                lifecycle::mark_stopped(&mut stopped);
+                self.replace(&stopped).await?;
+                eprintln!(
+                    "warning: this project is a copy, so the job {0} is stopped; `skiff compose -p {1} start {0}` \
+                     schedules it",
+                    service.name, objects.project
+                );
+                continue;
+            }
+
             let live = match (self.survey.find(object), wanted.as_ref().zip(before)) {
                 (Some(live), _) if !self.plan.changes(object) => live.clone(),
                 (_, Some((wanted, before))) if update::inherits_files(wanted, before, rollout.avoids_downtime()) => {
@@ -180,11 +198,47 @@ impl Deployment<'_> {
         Ok(started)
     }
 
+    /// A restored copy would repeat its original's mails and backups, so only `start` schedules its jobs.
+    fn stays_unarmed(&self, wanted: &Workload) -> bool {
+        let has_original = self.survey.restraint.as_ref().is_some_and(|copy| copy.occasion != Occasion::DeployAlone);
+        has_original && wanted.is_scheduled() && self.survey.find_workload(wanted).is_none_or(|live| live.is_suspended)
+    }
+
+    /// Whether the deployment gives a workload its first containers, or new ones.
+    fn renews(&self, wanted: &Workload) -> bool {
+        self.plan.changes(wanted)
+            && self.survey.find_workload(wanted).is_none_or(|live| update::replaces_pods(wanted, live))
+    }
+
+    /// The running version of a service that gets a new one.
+    fn outgoing(&self, service: &Service) -> Option<&Workload> {
+        let wanted = Workload::of(service).filter(|wanted| self.renews(wanted) && !wanted.is_scaled_to_zero())?;
+        self.survey.find_workload(&wanted).filter(|live| !live.is_scaled_to_zero())
+    }
+
+    /// Announces that a service stops for its update, or stops the one whose data a step is about to use.
+    async fn make_way_for(&self, service: &Service) -> anyhow::Result<()> {
+        if service.could_start_first && self.outgoing(service).is_some() && !self.waiting.progress.quiet {
+            eprintln!(
+                "note: {} stops before its new version starts, because it has data. If two containers may use that \
+                 data at once, as with uploads but never with a database's files, give it `deploy: {{update_config: \
+                 {{order: start-first}}}}`",
+                service.name
+            );
+        }
+
+        let owner = self.conversion.services.iter().find(|other| service.part_of.as_ref() == Some(&other.name));
+        if let Some(live) = owner.filter(|owner| owner.stops_for_steps).and_then(|owner| self.outgoing(owner)) {
+            lifecycle::halt(self.objects, std::slice::from_ref(live), None, self.waiting).await?;
+        }
+        Ok(())
+    }
+
     /// Restarts the containers of a workload that keeps its pods, if they have exited or follow an updated dependency.
     async fn restart_unchanged(&self, workload: &Workload, live: &Workload, pods: &[Pod]) -> anyhow::Result<()> {
         lifecycle::replace_exited(self.objects, live, pods).await?;
 
-        let is_updated = |name| self.workloads.iter().any(|other| other.service() == name && self.plan.changes(other));
+        let is_updated = |name| self.workloads.iter().any(|other| other.service() == name && self.renews(other));
         if !self.plan.changes(workload) && workload.restarts_with().any(is_updated) {
             lifecycle::restart_containers(self.objects, live, pods, |found| found.is_running(), None, self.waiting)
                 .await?;
@@ -196,6 +250,7 @@ impl Deployment<'_> {
         if let Some((wanted, live)) = Workload::read(object).zip(self.survey.find_workload(object)) {
             match update::preparation(&wanted, live) {
                 Preparation::Nothing => {}
+                Preparation::Reschedule => schedules::count_from_now(self.objects, live).await?,
                 Preparation::Delete => self.waiting.remove(self.objects, std::slice::from_ref(live)).await?,
                 Preparation::SwitchToRecreate => {
                     let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});

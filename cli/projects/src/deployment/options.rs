@@ -6,6 +6,7 @@ use crate::images::inspect::PullPolicy;
 use anyhow::{Context as _, ensure};
 use skiff_compose::{Project, Settings, dns_label};
 
+#[derive(Clone)]
 pub struct DeployOptions {
     pub build: BuildPolicy,
     /// Replaces each service's `pull_policy`.

@@ -18,7 +18,7 @@ use crate::services::lifecycle;
 use crate::volumes::{earlier, edits, fill};
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
-use skiff_compose::{Conversion, OneOff, Project, Service, Settings, copies, dns_label, pins};
+use skiff_compose::{Conversion, OneOff, Project, Settings, copies, dns_label, pins};
 use skiff_types::meta;
 
 /// Converts the services that the command may change.
@@ -27,9 +27,8 @@ fn convert(project: &Project, settings: &Settings, options: &DeployOptions) -> a
     ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", lines(&conversion.missing));
 
     if options.no_deps && !settings.services.is_empty() {
-        let includes = |service: &Service, name: &String| service.name == *name || service.guests.contains(name);
-        conversion.services.retain(|service| settings.services.iter().any(|name| includes(service, &dns_label(name))));
-        conversion.images.retain(|image| conversion.services.iter().any(|service| includes(service, &image.service)));
+        conversion.services.retain(|service| settings.services.iter().any(|name| service.includes(&dns_label(name))));
+        conversion.images.retain(|image| conversion.services.iter().any(|service| service.includes(&image.service)));
     }
     Ok(conversion)
 }
@@ -141,7 +140,7 @@ impl<'a> Deployment<'a> {
             eprintln!("warning: {}", warning.one_line());
         }
         if one_off.is_none() {
-            survey.warn_of_earlier_nodes();
+            survey.warn_of_earlier_nodes(&conversion);
         }
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));

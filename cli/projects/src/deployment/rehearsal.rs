@@ -55,14 +55,18 @@ impl Deployment<'_> {
     }
 
     fn stops_first(&self, workload: &Workload, rollout: Rollout) -> bool {
-        if workload.is_job() || workload.is_scaled_to_zero() || self.predecessors(workload).next().is_none() {
+        if workload.is_job()
+            || workload.is_scheduled()
+            || workload.is_scaled_to_zero()
+            || self.predecessors(workload).next().is_none()
+        {
             return false;
         }
 
         let live = self.survey.find_workload(workload);
-        workload.is_recreated
+        workload.stops_first()
             || workload.kind == WorkloadKind::DaemonSet
-            || workload.replicas >= Some(EARLY_STOP_REPLICAS)
+            || (workload.replicas >= Some(EARLY_STOP_REPLICAS) && !workload.starts_first())
             || self.changes.timeout.is_some()
             || live.is_none_or(|live| update::inherits_files(workload, live, rollout.avoids_downtime()))
     }

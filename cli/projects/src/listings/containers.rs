@@ -1,7 +1,9 @@
 //! Lists a project's containers, with their states and addresses.
 
+use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use crate::cluster::pod_spec::ServiceSpec as _;
+use crate::cluster::workload::Workload;
 use crate::containers::{self, State};
 use crate::network::published::{Published, PublishedPort};
 use crate::network::sites;
@@ -22,8 +24,12 @@ pub struct ContainerRow {
 
 /// `includes_stopped` adds the services that have no pod.
 pub async fn container_rows(objects: &Objects, includes_stopped: bool) -> anyhow::Result<Vec<ContainerRow>> {
-    let (containers, published, urls) =
-        tokio::try_join!(containers::list(objects, &[]), Published::load(objects), sites::urls(objects))?;
+    let (containers, published, urls, cron_jobs) = tokio::try_join!(
+        containers::list(objects, &[]),
+        Published::load(objects),
+        sites::urls(objects),
+        objects.list(&["CronJob"])
+    )?;
 
     let mut rows = Vec::new();
     for container in &containers {
@@ -38,11 +44,24 @@ pub async fn container_rows(objects: &Objects, includes_stopped: bool) -> anyhow
             sites: own_urls.map(|(_, url)| url.clone()).collect(),
         });
     }
+
+    for job in Workload::all(&cron_jobs).iter().filter(|job| includes_stopped || !job.is_suspended) {
+        let status =
+            if job.is_suspended { State::Stopped } else { State::Scheduled(job.schedule().unwrap_or_default()) };
+        rows.push(ContainerRow {
+            name: job.name().into(),
+            service: job.service().into(),
+            status,
+            ..ContainerRow::default()
+        });
+    }
     if !includes_stopped {
         return Ok(rows);
     }
 
-    for workload in objects.workloads().await?.iter().filter(|workload| workload.is_stopped()) {
+    for workload in
+        objects.workloads().await?.iter().filter(|workload| workload.is_stopped() && !workload.is_scheduled())
+    {
         for service in workload.specs().map(|spec| spec.name.clone()) {
             // A Job keeps a pod that has ended.
             if !rows.iter().any(|row| row.service == service && matches!(row.status, State::Exited(_))) {

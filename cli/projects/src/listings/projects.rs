@@ -30,7 +30,8 @@ pub async fn project_rows(objects: &Objects) -> anyhow::Result<Vec<ProjectRow>> 
         for workload in
             Workload::all(&objects.select(kind, &selector).await?).iter().filter(|found| !found.is_one_off())
         {
-            row_of(&mut rows, workload).services += workload.specs().count();
+            row_of(&mut rows, workload).services +=
+                workload.specs().filter(|spec| workload.part_of().is_none() && !workload.has_step(&spec.name)).count();
         }
     }
     for pod in objects.of::<Pod>().list(&selector).await?.iter().filter(|pod| !pod.is_one_off()) {

@@ -13,6 +13,8 @@ enum Owner {
     Unselected,
     /// It is no longer in the file.
     Orphan,
+    /// A job or a step whose definition is gone. It would otherwise keep running unnoticed.
+    Removed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -33,10 +35,12 @@ pub struct LiveObject {
 
 impl LiveObject {
     pub fn read(live: &Value, conversion: &Conversion) -> LiveObject {
-        let name = live.service().to_owned();
+        // Only a rollback counts steps and further schedules as defined.
+        let is_defined = conversion.defined.iter().any(|name| name == live.service());
+        let name = if is_defined { live.service() } else { live.part_of().unwrap_or(live.service()) }.to_owned();
         let is_converted = conversion.services.iter().any(|other| other.name == name || other.guests.contains(&name));
         let owner = if !conversion.defined.contains(&name) {
-            Owner::Orphan
+            if live.part_of().is_some() { Owner::Removed } else { Owner::Orphan }
         } else if is_converted {
             Owner::Converted
         } else {
@@ -77,6 +81,7 @@ impl Scope {
         let may_delete = match live.owner {
             Owner::Converted => self.is_whole_project || live.role != Role::Alias,
             Owner::Unselected => false,
+            Owner::Removed => self.is_whole_project || self.removes_orphans,
             Owner::Orphan => self.removes_orphans,
         };
 

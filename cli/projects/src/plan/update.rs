@@ -27,6 +27,7 @@ pub fn compare(wanted: &Value, live: &Value) -> Comparison {
         CLAIM => Comparison::Same,
         // It is kept as it is.
         _ if wanted == live => Comparison::Same,
+        "Job" if is_completed_step(wanted, live) => Comparison::Same,
         // As in Compose, a service that has exited runs again.
         "Job" if Workload::read(live).is_some_and(|job| job.is_finished()) => Comparison::Different,
         _ if !is_contained(wanted, live) => Comparison::NeedsDryRun,
@@ -34,6 +35,12 @@ pub fn compare(wanted: &Value, live: &Value) -> Comparison {
         // Its annotation has a hash of what was applied, so no field has been dropped since.
         _ => Comparison::Same,
     }
+}
+
+/// Whether a step of `pre_start` has succeeded with these settings, for this version of its service.
+fn is_completed_step(wanted: &Value, live: &Value) -> bool {
+    Workload::read(live).is_some_and(|job| job.is_step() && job.has_completed)
+        && meta::annotation(wanted, HASH_ANNOTATION) == meta::annotation(live, HASH_ANNOTATION)
 }
 
 /// Whether `live` has every field of `wanted` with the same value.
@@ -87,6 +94,8 @@ pub enum Preparation {
     Delete,
     /// Applying does not remove the defaults of the other strategy.
     SwitchToRecreate,
+    /// A new schedule has missed no run.
+    Reschedule,
 }
 
 pub fn preparation(wanted: &Workload, live: &Workload) -> Preparation {
@@ -94,15 +103,23 @@ pub fn preparation(wanted: &Workload, live: &Workload) -> Preparation {
         Preparation::Delete
     } else if wanted.is_recreated && !live.is_recreated {
         Preparation::SwitchToRecreate
+    } else if wanted.schedule() != live.schedule() {
+        Preparation::Reschedule
     } else {
         Preparation::Nothing
     }
 }
 
+/// Whether a changed workload gets new containers, rather than only another number of them or another strategy.
+pub fn replaces_pods(wanted: &Workload, live: &Workload) -> bool {
+    let differs = |key| wanted.pod_annotation(key) != live.pod_annotation(key);
+    wanted.is_job() || live.is_stopped() || differs(KEEP_FILES) || differs(HASH_ANNOTATION)
+}
+
 /// Whether the new pods of a workload continue with the files of the old ones, which then have to stop first.
 pub fn inherits_files(wanted: &Workload, live: &Workload, avoids_downtime: bool) -> bool {
     let is_same = |key| wanted.pod_annotation(key) == live.pod_annotation(key);
-    let may_stop = !avoids_downtime || wanted.is_recreated;
+    let may_stop = !(avoids_downtime || wanted.starts_first()) || wanted.is_recreated;
     // Docker would not replace the container for a change of a mounted file.
     let has_new_copy = !is_same(HASH_ANNOTATION) && wanted.replicas == Some(1) && live.replicas == Some(1);
 

@@ -11,12 +11,13 @@ use skiff_client::kinds::{
 };
 use skiff_client::{ResultExt as _, Selector};
 use skiff_compose::inert::Restraint;
-use skiff_compose::{HOSTNAME, PARTS, Place, Settings, WORKLOADS, copies, lacks_purpose};
+use skiff_compose::{Conversion, HOSTNAME, PARTS, Place, Settings, WORKLOADS, copies, lacks_purpose, template};
 use skiff_json::{Value, json};
 use skiff_operations::failure::{self, During as _};
 use skiff_types::cidr::Cidr;
 use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::meta;
+use skiff_types::ulimits::{APPLIES_ULIMITS, ULIMITS};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 
@@ -123,10 +124,16 @@ impl Survey {
         self.workloads.iter().find(|live| live.is_version_of(object))
     }
 
-    /// Nodes of an earlier version ignore the annotations for names and addresses.
-    pub fn warn_of_earlier_nodes(&self) {
+    /// Nodes of an earlier version ignore the annotations for ulimits, names and addresses.
+    pub fn warn_of_earlier_nodes(&self, conversion: &Conversion) {
         let has_registered = |node: &&Node| node.info().is_some_and(|info| !info.boot_id.is_empty());
         let mut nodes = self.nodes.iter().filter(has_registered);
+
+        if conversion.objects().any(|object| meta::annotation(template(object), ULIMITS).is_some())
+            && let Some(node) = nodes.clone().find(|node| node.annotation(APPLIES_ULIMITS).is_none())
+        {
+            eprintln!("warning: the node {} runs an earlier release, which ignores ulimits; upgrade it", node.name());
+        }
 
         if let Some(node) = nodes.find(|node| node.annotation(COMPOSE_NAMES).is_none()) {
             eprintln!(
@@ -164,6 +171,7 @@ impl Survey {
         settings.nonce = Some(rand::random());
         settings.salt_seed = Some(rand::random());
         settings.secrets = self.live.iter().filter(|object| meta::kind(object) == "Secret").cloned().collect();
+        settings.has_pod_security = !self.allows_host_access;
         settings.restraint = self.restraint.clone();
         settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
         if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {

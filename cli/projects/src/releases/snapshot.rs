@@ -15,7 +15,8 @@ use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The annotations that the cluster or a later command adds.
-const STATE_ANNOTATIONS: [&str; 6] = [
+const STATE_ANNOTATIONS: [&str; 7] = [
+    skiff_types::compose::ARMED_AT,
     skiff_types::kept_files::LEDGER,
     STOPPED,
     AWAIT_PORTS,
@@ -75,6 +76,7 @@ pub fn without_state(live: &Value) -> Value {
             }
         }
         "DaemonSet" => remove(&mut object, "/spec/template/spec/nodeSelector", |key| key == STOPPED),
+        "CronJob" => remove(&mut object, "/spec", |key| key == "suspend"),
         "Job" => {
             remove(&mut object, "/spec", |key| matches!(key, "selector" | "suspend"));
             remove(&mut object, "/spec/template/metadata/labels", |key| !key.contains("compose.skiff.dev/"));

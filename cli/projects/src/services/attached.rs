@@ -3,6 +3,7 @@
 use super::lifecycle;
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::ServiceSpec as _;
 use crate::cluster::waiting::{Waiting, watch_until};
 use crate::cluster::workload::Workload;
 use crate::containers::logs::{self, LogOptions};
@@ -49,10 +50,13 @@ fn first_exit_code(pods: &[Pod], workloads: &[Workload], awaited: Option<&str>) 
     let steps: Vec<_> = workloads.iter().flat_map(Workload::dependencies).collect();
     let is_watched = |found: &Container| match awaited {
         Some(name) => dns_label(name) == found.service,
+        None if found.pod.has_step(&found.service) => false,
         None => !steps.contains(&(found.service.clone(), Condition::Completed)),
     };
 
-    let own = pods.iter().filter(|pod| workloads.iter().any(|workload| workload.service() == pod.service()));
+    let own = pods
+        .iter()
+        .filter(|pod| workloads.iter().any(|workload| workload.service() == pod.service() && !workload.is_scheduled()));
     let current = own.filter(|pod| !pod.is_being_deleted()).flat_map(containers::of_pod);
     current.filter(is_watched).find_map(|found| found.exit_code())
 }

@@ -11,17 +11,22 @@ use crate::containers::{self, Container};
 pub async fn removable(objects: &Objects, services: &[String], includes_running: bool) -> anyhow::Result<Vec<String>> {
     let (workloads, containers) = tokio::try_join!(objects.workloads(), containers::list(objects, &[]))?;
     let mut workloads = order::select(&workloads, services);
-    workloads.retain(|workload| !workload.is_one_off() && (includes_running || has_ended(workload, &containers)));
+    workloads.retain(|workload| {
+        !workload.is_one_off() && !workload.is_step() && (includes_running || has_ended(workload, &containers))
+    });
 
     Ok(workloads.iter().flat_map(|workload| workload.specs()).map(|spec| spec.name.clone()).collect())
 }
 
 /// A service that only waits for its first pod, or for a restart, has not ended.
 fn has_ended(workload: &Workload, containers: &[Container]) -> bool {
-    let own: Vec<_> = containers.iter().filter(|container| container.pod.service() == workload.service()).collect();
+    let own: Vec<_> = containers
+        .iter()
+        .filter(|container| container.pod.service() == workload.service() && !workload.has_step(&container.service))
+        .collect();
     let has_exited = !own.is_empty() && own.iter().all(|container| container.final_exit_code().is_some());
 
-    workload.is_stopped() || workload.is_finished() || (has_exited && !workload.is_job())
+    workload.is_stopped() || workload.is_finished() || (has_exited && !workload.is_job() && !workload.is_scheduled())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
+use crate::cluster::pod_spec::ServiceSpec as _;
 use crate::cluster::waiting::watch_until;
 use crate::containers::{self, Container};
 use anyhow::Context as _;
@@ -20,7 +21,9 @@ pub async fn restart(
     is_wanted: impl Fn(&Container) -> bool,
     timeout: Option<u64>,
 ) -> anyhow::Result<bool> {
-    let wanted: Vec<_> = containers::of_pod(pod).filter(|found| is_wanted(found) && found.id().is_some()).collect();
+    let wanted: Vec<_> = containers::of_pod(pod)
+        .filter(|found| is_wanted(found) && found.id().is_some() && !pod.has_step(&found.service))
+        .collect();
     if wanted.is_empty() || pod.is_being_deleted() || pod.phase().is_terminal() {
         return Ok(true);
     }

@@ -1,7 +1,7 @@
 //! Stops, starts and restarts services, which changes whether they run, but not their settings.
 
 use super::order::{in_stages, select};
-use super::{held, in_place, previous_nodes};
+use super::{held, in_place, previous_nodes, schedules};
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use crate::cluster::pod_spec::ServiceSpec as _;
@@ -45,6 +45,7 @@ pub async fn restart(objects: &Objects, options: &StopOptions) -> anyhow::Result
     for stage in in_stages(&list_deployed(objects).await?) {
         for workload in &stage {
             if options.services.is_empty()
+                || names.iter().any(|name| workload.part_of() == Some(name.as_str()))
                 || workload.restarts_with().any(|other| names.iter().any(|name| name == other))
             {
                 names.extend(workload.specs().map(|spec| spec.name.clone()));
@@ -73,6 +74,13 @@ pub async fn restart_containers(
     timeout: Option<u64>,
     waiting: Waiting,
 ) -> anyhow::Result<()> {
+    if workload.is_step() {
+        return Ok(());
+    }
+    if workload.is_scheduled() {
+        return resume(objects, workload).await;
+    }
+
     let mut is_done = !workload.is_job() && !workload.is_stopped();
     for pod in pods.iter().filter(|pod| pod.service() == workload.service()) {
         is_done = is_done && in_place::restart(objects, pod, &is_wanted, timeout).await?;
@@ -118,7 +126,7 @@ fn running_replicas(workload: &Workload) -> u64 {
 fn stop_patch(workload: &Workload, stops: bool) -> Value {
     let replicas = running_replicas(workload);
     let spec = match workload.kind {
-        WorkloadKind::Job => json!({"suspend": stops}),
+        WorkloadKind::Job | WorkloadKind::CronJob => json!({"suspend": stops}),
         WorkloadKind::DaemonSet => json!({"template": {"spec": {"nodeSelector": {STOPPED: stops.then_some("true")}}}}),
         WorkloadKind::Deployment => json!({"replicas": if stops { 0 } else { replicas }}),
     };
@@ -131,7 +139,7 @@ pub fn mark_stopped(object: &mut Value) {
 
     meta::set_annotation(object, STOPPED, &running_replicas(&workload).to_string());
     match workload.kind {
-        WorkloadKind::Job => object["spec"]["suspend"] = true.into(),
+        WorkloadKind::Job | WorkloadKind::CronJob => object["spec"]["suspend"] = true.into(),
         WorkloadKind::DaemonSet => object["spec"]["template"]["spec"]["nodeSelector"][STOPPED] = "true".into(),
         WorkloadKind::Deployment => object["spec"]["replicas"] = 0.into(),
     }
@@ -147,6 +155,9 @@ pub async fn halt(
     for stage in in_stages(workloads).iter().rev() {
         for workload in stage.iter().filter(|workload| !workload.is_finished()) {
             objects.merge(workload, &stop_patch(workload, true)).await?;
+            if workload.is_scheduled() {
+                schedules::end_runs(objects, workload).await?;
+            }
         }
 
         until_halted(objects, stage, timeout, waiting).await?;
@@ -203,6 +214,10 @@ async fn resume_all(
         }
 
         let Some(live) = objects.reload(workload).await? else { continue };
+        if live.is_step() && live.has_completed {
+            continue;
+        }
+
         let pods = objects.pods().await?;
         if live.is_finished() {
             previous_nodes::record(objects, &live, &pods).await?;
@@ -214,7 +229,7 @@ async fn resume_all(
         }
     }
 
-    for workload in workloads {
+    for workload in workloads.iter().filter(|workload| !workload.is_scheduled()) {
         waiting.until(objects, workload, until).await?;
     }
     Ok(())
@@ -223,6 +238,9 @@ async fn resume_all(
 /// Reverts `stop`.
 pub async fn resume(objects: &Objects, live: &Workload) -> anyhow::Result<()> {
     if live.is_stopped() {
+        if live.is_scheduled() {
+            schedules::count_from_now(objects, live).await?;
+        }
         objects.merge(live, &stop_patch(live, false)).await?;
     }
     Ok(())
@@ -239,7 +257,7 @@ pub async fn resume_as(objects: &Objects, live: &Workload, applied: &Workload) -
 
 /// Runs the workload's containers again that have exited and will not restart.
 pub async fn replace_exited(objects: &Objects, workload: &Workload, pods: &[Pod]) -> anyhow::Result<()> {
-    for pod in pods.iter().filter(|pod| pod.service() == workload.service() && !workload.is_job()) {
+    for pod in pods.iter().filter(|pod| pod.service() == workload.service() && pod.restart_policy() != Some("Never")) {
         if !in_place::restart(objects, pod, |container| container.final_exit_code().is_some(), Some(0)).await? {
             objects.delete(pod).await?;
         }

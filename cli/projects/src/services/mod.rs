@@ -8,3 +8,4 @@ pub mod kill;
 pub mod lifecycle;
 pub mod order;
 pub mod previous_nodes;
+pub mod schedules;

@@ -19,13 +19,18 @@ pub fn in_stages(workloads: &[Workload]) -> Vec<Vec<Workload>> {
     stages
 }
 
-/// The workloads that run these services, or all.
+/// The workloads that run these services with their steps and schedules, or all.
 pub fn select(workloads: &[Workload], services: &[String]) -> Vec<Workload> {
     let labels: Vec<_> = services.iter().map(|name| dns_label(name)).collect();
 
     let mut selected = Vec::new();
     for workload in workloads {
-        let names = workload.specs().map(|spec| spec.name.as_str());
+        if labels.iter().any(|label| workload.part_of() == Some(label.as_str())) {
+            selected.push(workload.clone());
+            continue;
+        }
+
+        let names = workload.specs().map(|spec| spec.name.as_str()).filter(|name| !workload.has_step(name));
         let (named, others): (Vec<_>, Vec<_>) =
             names.partition(|name| labels.is_empty() || labels.iter().any(|label| label == name));
         if let Some(name) = named.first() {

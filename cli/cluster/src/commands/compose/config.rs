@@ -39,8 +39,10 @@ pub fn run(project: &ProjectSource, args: &ConfigArgs) -> anyhow::Result<()> {
         eprintln!("warning: {warning}");
     }
     let mut file = project.load()?.to_file();
-    if let Some(services) = file["services"].as_object_mut().filter(|_| !args.profiles) {
-        services.retain(|name, _| conversion.images.iter().any(|image| image.service == dns_label(name)));
+    for section in ["services", "jobs"] {
+        if let Some(services) = file.get_mut(section).and_then(Value::as_object_mut).filter(|_| !args.profiles) {
+            services.retain(|name, _| conversion.images.iter().any(|image| image.service == dns_label(name)));
+        }
     }
 
     let entries = |section: &str| file[section].as_object().into_iter().flatten();
@@ -52,6 +54,7 @@ pub fn run(project: &ProjectSource, args: &ConfigArgs) -> anyhow::Result<()> {
         conversion.images.iter().map(|image| image.name.as_str()).collect()
     } else if args.profiles {
         entries("services")
+            .chain(entries("jobs"))
             .flat_map(|(_, service)| meta::list_at(service, &["profiles"]))
             .filter_map(Value::as_str)
             .collect()

@@ -1,7 +1,7 @@
 //! `skiff compose ps`: the project's pods, and the addresses of their published ports.
 
 use super::output::{FormatArgs, container_table, print_names};
-use skiff_compose::dns_label;
+use skiff_projects::containers::names_with_parts;
 use skiff_projects::listings::containers::container_rows;
 use skiff_projects::project::source::ProjectSource;
 
@@ -34,7 +34,8 @@ fn parse_state(text: &str) -> Result<String, &'static str> {
 pub async fn run(project: &ProjectSource, args: &PsArgs) -> anyhow::Result<()> {
     let objects = &project.connect()?;
     let mut rows = container_rows(objects, args.all || !args.status.is_empty()).await?;
-    rows.retain(|row| args.names.is_empty() || args.names.iter().any(|name| dns_label(name) == row.service));
+    let names = names_with_parts(objects, &args.names).await?;
+    rows.retain(|row| names.is_empty() || names.contains(&row.service));
     rows.retain(|row| args.status.is_empty() || args.status.iter().any(|state| state == row.status.docker_name()));
     // Scripts take a name as the sign that the service is up.
     if (args.services || args.output.quiet) && !args.all && args.status.is_empty() {
