@@ -1,15 +1,13 @@
 """PostgreSQL pods from the unpacked package, and clients that record which inserts were acknowledged."""
 
-import io
 import itertools
 import os
-import re
 import subprocess
-import tarfile
 import threading
 from pathlib import Path
 
-from harness.bench import BUSYBOX, ROOT, CommandFailed, run, write_image
+from harness import host_images
+from harness.bench import ROOT, CommandFailed
 from harness.systemd_machine import unpacked_trees
 
 IMAGE = "postgres:test"
@@ -32,33 +30,39 @@ rm -f /data/pg/postmaster.pid
 trap 'sleep 1; kill -INT $!; wait' TERM
 wait
 """
+HUB_START = """
+if [ ! -e $PGDATA ]; then
+    initdb --no-sync --no-locale -A trust --pwfile "$POSTGRES_PASSWORD_FILE"
+    echo "host all all all $POSTGRES_HOST_AUTH_METHOD" >>$PGDATA/pg_hba.conf
+fi
+exec postgres -h 0.0.0.0 -k '' -c jit=off -c shared_buffers=8MB
+"""
+
+
+def copy_server(root, *programs):
+    """Copies the server and further programs of its `bin` to an image's root. Returns that folder's path there."""
+    tree = unpacked_trees()[0]
+    server = (tree / "postgresql").resolve()
+    programs = [server / "bin" / name for name in ("postgres", "initdb", *programs)]
+    modules = [server / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
+    shared = [tree / f"usr/share/postgresql/{server.name}", "/usr/share/zoneinfo/UTC"]
+
+    host_images.copy(root, [*programs, "/usr/bin/flock"], [*modules, *shared])
+    (root / "etc/passwd").write_text(f"postgres:x:{USER_ID}:{USER_ID}::/data:/bin/sh\n")
+    return f"/usr/lib/postgresql/{server.name}/bin"
 
 
 def build_image(directory):
-    tree = unpacked_trees()[0]
-    server = (tree / "postgresql").resolve()
-    programs = [server / "bin/postgres", server / "bin/initdb", "/usr/bin/flock"]
-    modules = [server / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
-    linked = run("env", f"LD_LIBRARY_PATH={tree}/usr/lib/{os.uname().machine}-linux-gnu", "ldd", *programs).stdout
-    libraries = set(re.findall(r"(/\S+) \(0x", linked))
-    shared = [tree / f"usr/share/postgresql/{server.name}", "/usr/share/zoneinfo/UTC"]
+    copy_server(directory / "postgres-root")
+    return host_images.pack(directory / "postgres-root", IMAGE)
 
-    root = directory / "postgres-root"
-    for name in ("bin", "etc"):
-        (root / name).mkdir(parents=True)
-    for source in map(Path, [BUSYBOX, *programs, *modules, *libraries, *shared]):
-        target = root / source.relative_to(tree if source.is_relative_to(tree) else "/")
-        target.parent.mkdir(parents=True, exist_ok=True)
-        run("cp", "--recursive", "--dereference", source, target)
-    for applet in ("sh", "rm", "sleep", "hostname"):
-        (root / "bin" / applet).symlink_to("busybox")
-    (root / "etc/passwd").write_text(f"postgres:x:{USER_ID}:{USER_ID}::/data:/bin/sh\n")
 
-    layer = io.BytesIO()
-    with tarfile.open(fileobj=layer, mode="w") as tar:
-        tar.add(root, ".")
-    write_image(directory / "postgres.tar", IMAGE, layer.getvalue())
-    return directory / "postgres.tar"
+def build_hub_image(directory, name):
+    """A stand-in for Docker Hub's image, with its volume and two of its variables."""
+    root = directory / "hub-postgres"
+    variables = [f"PATH={copy_server(root, 'pg_isready')}:/bin", "PGDATA=/var/lib/postgresql/data/pg"]
+    settings = {"Env": variables, "User": str(USER_ID), "StopSignal": "SIGINT", "Cmd": ["sh", "-ec", HUB_START]}
+    return host_images.pack(root, name, Volumes={"/var/lib/postgresql/data": {}}, **settings)
 
 
 def pod(volume, durable=False, cpu=None, **spec):

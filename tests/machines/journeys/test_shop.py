@@ -1,0 +1,101 @@
+"""A developer without root or Docker takes manifests/shop through its first month, with that project's credential."""
+
+import contextlib
+import http.client
+import itertools
+import json
+import shutil
+
+from harness import host_images, postgres
+from harness.bench import BINARY, PATIENT_SECONDS, ROOT, Cluster, Traffic, network_of, wait_until
+from harness.workstation import Laptop
+
+PYTHON_MODULES = ["hmac", "http.server", "pathlib", "signal", "struct", "threading"]
+
+
+class Shop:
+    def __init__(self, bench):
+        self.bench = bench
+        self.server = Cluster(bench, agents=0)["s1"]
+        self.server.skiff("image", "import", host_images.python(bench.dir, "python:3.13-slim", PYTHON_MODULES))
+        self.server.skiff("image", "import", postgres.build_hub_image(bench.dir, "postgres:17"))
+
+        self.laptop = Laptop(bench)
+        self.laptop.kubeconfig.parent.mkdir()
+        grant = ("access", "grant", "dev", "--file", self.laptop.kubeconfig, "--server", self.server.address)
+        self.server.skiff("compose", "-p", "shop", *grant)
+
+        self.dir = shutil.copytree(ROOT / "manifests/shop", self.laptop.home / "shop")
+        self.uploads = {}
+        self._numbers = itertools.count()
+
+    def compose(self, *arguments, **options):
+        return self.laptop.run("env", "-C", self.dir, BINARY, "compose", *arguments, **options)
+
+    def edit(self, name, old, new):
+        path = self.dir / "app" / name
+        assert old in path.read_text()
+        path.write_text(path.read_text().replace(old, new))
+
+    def request(self, path="/", body=None):
+        connection = http.client.HTTPConnection(self.server.address, timeout=PATIENT_SECONDS)
+        with network_of(self.bench.pid), contextlib.closing(connection):
+            connection.request("POST" if body else "GET", path, body, {"Host": "shop.example.com"})
+            response = connection.getresponse()
+            if response.status != 200:
+                raise OSError(f"HTTP {response.status}")
+            return response.read().decode().strip()
+
+    def order(self):
+        content = f"picture {next(self._numbers)}"
+        self.uploads[self.request(body=content)] = content
+
+
+def test_a_shop_is_shipped_from_a_laptop_without_a_failed_request(bench):
+    shop = Shop(bench)
+    assert shop.laptop.skiff("get", "secrets", "-n", "kube-system", check=False).returncode == 1
+
+    # The secrets are stored once. No deploy has their files.
+    secrets = {".env": "SECRET_KEY=swordfish\n", "db_password": "marlin\n"}
+    for name, text in secrets.items():
+        (shop.dir / name).write_text(text)
+    shop.compose("env", "import")
+    for name in secrets:
+        (shop.dir / name).unlink()
+
+    shop.compose("up", "--build")
+    assert shop.request() == "Print shop"
+
+    with Traffic(bench.pid, shop.order, pause=0.1) as customers:
+        shop.edit("settings.py", "Print shop", "Poster shop")
+        shop.compose("up", "--build")
+        wait_until("the edit is served", lambda: shop.request() == "Poster shop")
+
+        # The new code fails each order unless the migration has run before it.
+        (shop.dir / "app/migrations/2-paper.sql").write_text("alter table orders add paper text")
+        shop.edit("web.py", "(name) values ('{name}')", "(name, paper) values ('{name}', 'matte')")
+        shop.compose("up", "--build")
+        customers.wait_for_successes()
+
+        shop.edit("settings.py", "Poster shop", "Broken shop")
+        shop.edit("web.py", "import hmac", "import hmac, payments")
+        failed = shop.compose("up", "--build", check=False)
+        assert failed.returncode == 1 and "No module named 'payments'" in failed.stderr, failed
+        assert shop.request() == "Poster shop"
+
+        shop.compose("rollback")
+        customers.wait_for_successes()
+
+    assert customers.failures == []
+    assert {path: shop.request(path) for path in shop.uploads} == shop.uploads
+    history = shop.compose("history", "-o", "json").stdout
+    assert [release["status"] for release in json.loads(history)] == ["ready", "ready", "ready", "failed", "ready"]
+    assert "swordfish" not in history + shop.laptop.skiff("get", "pods", "-n", "shop", "-o", "json").stdout
+
+    # The job was rolled back too. kubectl starts it as its schedule would, without the wait for the night.
+    assert "Scheduled (0 3 * * *)" in shop.compose("ps").stdout
+    last = list(shop.uploads)[-1].removeprefix("/uploads/")
+    wait_until("the worker has caught up", lambda: last in shop.compose("logs", "worker").stdout)
+    shop.laptop.kubectl("-n", "shop", "create", "job", "tonight", "--from=cronjob/nightly")
+    report = f"Poster shop: {len(shop.uploads)} orders with {sum(map(len, shop.uploads.values()))} bytes"
+    wait_until("the report is logged", lambda: report in shop.compose("logs", "nightly").stdout)
