@@ -75,7 +75,8 @@ class DockerMachine(Machine):
 
 
 class Docker(Host):
-    def __init__(self, bench):
+    def __init__(self, bench, certificates=None):
+        """With a folder that has cert.pem and key.pem, it also serves the holders of that key on port 2376."""
         self.machine = machine = bench.boot("docker", DockerMachine)
         address = "unix:///run/test-docker.sock"
         self.socket = f"/proc/{machine.pid}/root{address.removeprefix('unix://')}"
@@ -92,7 +93,12 @@ class Docker(Host):
 
         configuration = machine.dir / "daemon.json"
         pools = [{"base": "10.200.0.0/16", "size": 24}]
-        configuration.write_text(json.dumps({"hosts": [address], "default-address-pools": pools}))
+        settings = {"hosts": [address], "default-address-pools": pools}
+        if certificates:
+            files = {"tlscacert": "cert.pem", "tlscert": "cert.pem", "tlskey": "key.pem"}
+            settings |= {"tlsverify": True} | {key: str(certificates / name) for key, name in files.items()}
+            settings["hosts"].append(f"tcp://{machine.address}:2376")
+        configuration.write_text(json.dumps(settings))
         machine.spawn(*self.environment, TOOLS / "dockerd", "--config-file", configuration)
         wait_until("Docker serves", lambda: self.get("/version"))
         self.load(bench.image())
