@@ -685,3 +685,86 @@ fn a_swarm_stack_gets_no_warning_about_keys_that_apply() {
     assert_eq!(conversion.warnings, ["services.d.deploy.labels is not supported and has no effect"]);
     assert_eq!(conversion.externals.len(), 1);
 }
+
+/// Converts a file for a cluster that runs `before`.
+fn update(file: &str, before: &Conversion) -> Conversion {
+    let deployed: Vec<_> = before.services.iter().filter_map(|service| service.objects.last().cloned()).collect();
+    let settings = Settings { deployed, nonce: Some(1), record: before.record.clone(), ..Settings::default() };
+    with_settings(&[("compose.yaml", file.as_bytes())], settings).unwrap()
+}
+
+#[test]
+fn scaling_changes_neither_the_pod_nor_its_steps() {
+    for (keys, from, to) in [("", 1, 2), ("networks: {default: {aliases: [b]}}", 1, 3), ("volumes: [/cache]", 2, 1)] {
+        let file =
+            |count| format!("services: {{a: {{image: i, pre_start: [{{command: x}}], scale: {count}, {keys}}}}}");
+        let first = update(&file(from), &Conversion::default());
+        let scaled = update(&file(to), &first);
+
+        let [old, new] = [&first, &scaled].map(|found| &object(found, "Deployment", "a")["spec"]["template"]);
+        assert_eq!(old, new, "{keys}");
+        assert_eq!(object(&first, "Job", "a-pre-start-1"), object(&scaled, "Job", "a-pre-start-1"), "{keys}");
+
+        let edited = file(to).replace("image: i", "image: j");
+        assert_eq!(pod(&update(&edited, &scaled), "a"), pod(&update(&edited, &Conversion::default()), "a"), "{keys}");
+    }
+}
+
+#[test]
+fn ulimits_replace_no_pod_of_an_earlier_release() {
+    let mut first = update("services: {a: {image: i}}", &Conversion::default());
+    let file = "services: {a: {image: i, ulimits: {memlock: -1}}}";
+    let capabilities = json!({"add": ["SYS_RESOURCE"], "drop": ["SYS_RESOURCE"]});
+    assert_eq!(pod(&update(file, &first), "a")["containers"][0]["securityContext"]["capabilities"], capabilities);
+
+    first.record.with_ulimits.clear();
+    let upgraded = update(file, &first);
+    assert_eq!(object(&upgraded, "Deployment", "a"), object(&first, "Deployment", "a"));
+    assert!(upgraded.warnings[0].contains("--force-recreate a"));
+}
+
+#[test]
+fn jobs_and_steps_inherit_their_settings() {
+    let file = "services:
+  a:
+    image: i
+    user: '7'
+    environment: [A=1]
+    pre_start:
+      - {command: x, environment: [B=2]}
+      - image: j
+        user: !reset null
+        environment: !override [C=3]
+jobs:
+  base: {build: ., triggers: {manual: true}}
+  b: {extends: base, triggers: {schedule: ['0 3 * * *', {cron: '0 4 * * *', timezone: Europe/Paris}]}}
+  c: {extends: b, profiles: [rare]}";
+    let conversion = update(file, &Conversion::default());
+
+    let names: Vec<_> = conversion.services.iter().map(|service| service.name.as_str()).collect();
+    assert_eq!(names, ["a-pre-start-1", "a-pre-start-2", "a", "b", "b-schedule-2"]);
+    let [first, second] = [names[0], names[1]].map(|name| &pod(&conversion, name)["containers"][0]);
+    assert_eq!(first["env"], json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]));
+    assert_eq!(second["env"], json!([{"name": "C", "value": "3"}]));
+    assert!(first["securityContext"]["runAsUser"] == 7 && second["securityContext"].is_null());
+
+    let later = object(&conversion, "CronJob", "b-schedule-2");
+    assert_eq!(later["spec"]["timeZone"], "Europe/Paris");
+    assert_eq!(skiff_compose::template(later)["spec"]["containers"][0]["image"], "skiff.local/my-shop/b:latest");
+}
+
+#[test]
+fn mistakes_in_jobs_and_steps_are_named() {
+    for (keys, job, expected) in [
+        ("", "", "jobs.b needs `triggers"),
+        ("", "triggers: {schedule: [daily]}", "jobs.b.triggers.schedule[0]"),
+        ("", "triggers: {schedule: [{cron: '@daily', concurrency: allow}]}", "forbid or queue"),
+        ("", "triggers: {manual: true}, depends_on: [b]", "cycle: b -> b"),
+        ("depends_on: [b]", "triggers: {manual: true}", "cannot depend on the job b"),
+        ("pre_start: [{ports: [80]}]", "triggers: {manual: true}", "pre_start[0].ports is a key of services"),
+    ] {
+        let file = format!("services: {{a: {{image: i, {keys}}}}}\njobs: {{b: {{image: i, {job}}}}}");
+        let error = project(&[("compose.yaml", file.as_bytes())], None).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -106,6 +106,8 @@ mod tests {
             (Owner::Converted, Role::Alias, "", Fate::Kept),
             (Owner::Converted, Role::Alias, "all", Fate::Deleted),
             (Owner::Unselected, Role::Workload, "all --remove-orphans", Fate::Kept),
+            (Owner::Removed, Role::Workload, "all", Fate::Deleted),
+            (Owner::Removed, Role::Workload, "", Fate::Kept),
             (Owner::Orphan, Role::Workload, "all", Fate::Orphaned),
             (Owner::Orphan, Role::Part, "all", Fate::Kept),
             (Owner::Orphan, Role::Workload, "--remove-orphans", Fate::Deleted),
