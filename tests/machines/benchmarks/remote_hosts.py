@@ -4,10 +4,18 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from harness.bench import BUSYBOX, CLIENT, Bench, Machine, run
+from harness.bench import CLIENT, Bench, Machine, run
 from harness.compose_hosts import TOOLS, Docker, Skiff
 
 USER_ID = 1500
+COMPOSE = TOOLS / "docker-compose-2"
+# A direct child of the benchmark would inherit its peak.
+RECORD_PEAK = """
+import posix, sys
+_, status, usage = posix.wait4(posix.posix_spawn(sys.argv[2], sys.argv[2:], posix.environ), 0)
+print(usage.ru_maxrss, file=open(sys.argv[1], "w"), flush=True)
+sys.exit(status != 0)
+"""
 
 
 class Client:
@@ -31,12 +39,12 @@ class Client:
     ) -> subprocess.CompletedProcess[str]:
         user = ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups")
         environment = ("env", "-i", "-C", folder, f"HOME={self.home}", "PATH=/usr/bin:/bin", *variables)
-        measured = (BUSYBOX, "time", "-f", "%M", "-o", self.home / "peak")
+        measured = ("python3", "-ISc", RECORD_PEAK, self.home / "peak")
         return self.machine.run(*user, *environment, *measured, *command, check=check, timeout=900)
 
     def peak_bytes(self) -> int:
         """The peak resident memory of the last command's largest process."""
-        return int((self.home / "peak").read_text().split()[-1]) * 1024
+        return int((self.home / "peak").read_text()) * 1024
 
     def sent_bytes(self) -> int:
         return int(Path(f"/proc/{self.machine.pid}/root/sys/class/net/eth0/statistics/tx_bytes").read_text())
@@ -92,11 +100,10 @@ class RemoteDocker(Remote):
         docker = Docker(bench, folder)
         (folder / "hosts").write_text(f"127.0.0.1 localhost\n{docker.machine.address} docker\n")
         client.machine.run("mount", "--bind", folder / "hosts", "/etc/hosts")
-        client.install(TOOLS / "docker-buildx", ".docker/cli-plugins/docker-buildx")
 
         self.client = client
         self.machine = docker.machine
-        self.command = [client.install(TOOLS / "docker-compose", "docker-compose")]
+        self.command = [client.install(COMPOSE, "docker-compose")]
         self.version = f"Docker {docker.get('/version')['Version']} on {docker.get('/info')['Driver']}"
 
     def variables(self, project: str) -> list[str]:

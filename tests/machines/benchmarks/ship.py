@@ -21,9 +21,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.remote_hosts import Client, Remote, RemoteDocker, RemoteSkiff
+from benchmarks.remote_hosts import COMPOSE, Client, Remote, RemoteDocker, RemoteSkiff
 from harness.bench import IMAGE, Bench, http_get, network_of, wait_until
-from harness.compose_hosts import NEEDS_DOCKER, TOOLS, has_docker
+from harness.compose_hosts import NEEDS_DOCKER, has_docker
 from harness.lossy_link import LossyLinks
 from harness.visitors import Visitors
 
@@ -253,7 +253,7 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.rows) - set(ROWS):
         parser.error(f"there is no row {min(unknown)}; choose from {', '.join(ROWS)}")
-    if not has_docker() or not (TOOLS / "docker-buildx").exists():
+    if not has_docker() or not COMPOSE.exists():
         parser.error(NEEDS_DOCKER)
 
     with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
