@@ -31,7 +31,7 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(20);
 /// Changes within this time share one report.
 const CHANGE_WAIT: Duration = Duration::from_millis(200);
 /// Pods that change within this time share one listing of sockets.
-const LISTING_PAUSE_MIN: Duration = Duration::from_millis(50);
+const LISTING_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The pause after a listing is this multiple of its duration, because a pod may have very many sockets.
 const LISTING_PAUSE_FACTOR: u32 = 10;
 

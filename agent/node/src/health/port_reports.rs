@@ -8,7 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Every period is this one times a power of two, so that pods share their wakeups.
+/// A deploy waits for a new pod's first port, so that is polled at this period until this age.
+const EAGER_PERIOD: Duration = Duration::from_millis(25);
+const EAGER_AGE: Duration = Duration::from_secs(1);
+/// Every other period is this one times a power of two, so that pods share their wakeups.
 const PERIOD_MIN: Duration = Duration::from_millis(250);
 const DOUBLINGS_MAX: u32 = 8;
 /// A port is noticed within this fraction of the pod's age: its first one, and later ones.
@@ -43,6 +46,10 @@ impl Schedule {
 
     pub fn period(&self) -> Duration {
         let Some((at, ports)) = &self.measured else { return PERIOD_MIN };
+        if ports.is_empty() && self.failures_in_a_row == 0 && at.duration_since(self.began) < EAGER_AGE {
+            return EAGER_PERIOD;
+        }
+
         let divisor = if ports.is_empty() { FIRST_PORT_DIVISOR } else { LATER_PORT_DIVISOR };
         let multiple = (at.duration_since(self.began) / divisor).as_millis() / PERIOD_MIN.as_millis();
         PERIOD_MIN * (1 << multiple.max(1).ilog2().min(DOUBLINGS_MAX))
@@ -98,7 +105,7 @@ mod tests {
         let mut reports = Vec::new();
         let mut age = Duration::ZERO;
 
-        for index in 0..1500 {
+        for index in 0..1540 {
             let open = PortSet::parse(&ports_at(index, age.as_secs()));
             if let Some(ports) = schedule.record(open, Some(&current), start + age) {
                 reports.push((age.as_secs(), ports.to_string()));
@@ -115,6 +122,18 @@ mod tests {
         let slow = reports(|_, second| if second < 5 { String::new() } else { "80/TCP".into() });
         assert_eq!(slow, [(5, "80/TCP".to_owned())]);
         assert_eq!(reports(|_, _| "51820/UDP".into()), [(0, "51820/UDP".to_owned())]);
+    }
+
+    #[test]
+    fn only_a_new_pod_without_a_port_is_polled_eagerly() {
+        let start = Instant::now();
+        for (ports, age, expected) in
+            [("", Duration::ZERO, EAGER_PERIOD), ("80/TCP", Duration::ZERO, PERIOD_MIN), ("", EAGER_AGE, PERIOD_MIN)]
+        {
+            let mut schedule = Schedule::new(Occasion { started_ms: 0, is_moving: false }, start);
+            schedule.record(PortSet::parse(ports), None, start + age);
+            assert_eq!(schedule.period(), expected, "{ports} {age:?}");
+        }
     }
 
     #[test]
