@@ -109,7 +109,7 @@ impl Outdated {
         let cause = Cause { user: author::user(objects).await, commit, rollback_to: None };
         let content = snapshot::collect(&Vec::from_iter(&self.copies), &self.survey.live, &[]);
         let mut releases = Releases::load_and_adopt(objects, &self.survey.live).await?;
-        let attempt = releases.begin(objects, content, cause).await?;
+        let attempt = releases.begin(objects, content, cause, &objects.pods().await?).await?;
 
         for copy in &self.copies {
             objects.apply(copy, false).await?;

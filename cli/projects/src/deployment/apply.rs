@@ -10,6 +10,7 @@ use crate::plan::update::{self, Preparation};
 use crate::services::{lifecycle, order, previous_nodes, schedules};
 use crate::volumes::earlier;
 use crate::volumes::writers::Writer;
+use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_client::kinds::{Pod, decode};
 use skiff_compose::inert::Occasion;
@@ -121,15 +122,15 @@ impl Deployment<'_> {
         self.waiting.remove(objects, &parts).await?;
 
         // Anyone who may edit the namespace can change a stored release, so only a file joins other projects.
-        if let Some(networks) = &self.conversion.named_networks {
-            joins::sync(objects, networks).await?;
-        }
+        let joining = self.conversion.named_networks.as_ref().map(|networks| joins::sync(objects, networks));
+        let (joined, pods) = tokio::join!(OptionFuture::from(joining), objects.pods());
+        joined.transpose()?;
+        let pods = &pods?;
 
         for object in self.parked.iter().flat_map(|service| &service.objects) {
             self.replace(object).await?;
         }
 
-        let pods = &objects.pods().await?;
         let mut applied = Vec::new();
         // Jobs are last, so that they keep their version if a migration fails.
         let (jobs, others): (Vec<_>, Vec<_>) = self.workloads.iter().cloned().partition(Workload::is_scheduled);

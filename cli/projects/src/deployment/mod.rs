@@ -102,7 +102,7 @@ impl Deployment<'_> {
 
         self.rehearse(rollout).await.context("no service was changed")?;
 
-        let begun = self.releases.begin(self.objects, content, self.cause.clone()).await;
+        let begun = self.releases.begin(self.objects, content, self.cause.clone(), &self.plan.pods).await;
         let attempt = begun.context("no service was changed")?;
         if let Some(attempt) = attempt.filter(|attempt| !attempt.is_repeated && !self.waiting.progress.quiet) {
             eprintln!("deploying release {}", attempt.number);

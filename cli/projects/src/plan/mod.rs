@@ -36,6 +36,8 @@ pub struct Plan {
     pub old_copies: Vec<Value>,
     /// The live workloads to stop first, because another service takes over their data.
     pub yielding: Vec<Workload>,
+    /// The project's pods at the time of the checks.
+    pub pods: Vec<Pod>,
     /// The pods of the workloads that change or are deleted.
     pub replaced_pods: Vec<Pod>,
     /// The nodes that the scheduler would choose for each changed service, if the user may see them.
@@ -62,13 +64,15 @@ impl Plan {
         let mut plan = Plan::default();
         let wanted: Vec<_> = conversion.objects().filter(|object| meta::kind(object) != "Namespace").collect();
         let checks = stream::iter(&wanted).map(|object| differs(objects, survey, object)).buffered(REQUESTS_MAX);
-        let (results, taken_ports, taken_hosts, warned) = tokio::join!(
+        let (results, taken_ports, taken_hosts, warned, pods) = tokio::join!(
             checks.collect::<Vec<_>>(),
             ports::conflicts(objects, survey, conversion),
             sites::conflicts(objects, survey, conversion),
-            externals::warn_of_missing(objects, conversion)
+            externals::warn_of_missing(objects, conversion),
+            objects.pods()
         );
         warned?;
+        plan.pods = pods?;
         for (object, result) in wanted.iter().zip(results) {
             match result {
                 Ok(true) => plan.changed.push(object.describe()),
@@ -101,13 +105,15 @@ impl Plan {
     ) -> anyhow::Result<()> {
         let removed = self.stale.iter().filter(|object| object.is_workload()).map(|object| object.service());
         let replaced: Vec<_> = workloads.iter().map(|workload| workload.service()).chain(removed).collect();
-        let (forecast, pods) =
-            tokio::join!(scheduling::forecast(objects, survey, workloads, &replaced), objects.pods());
-        scheduling::Forecast { problems: self.problems, nodes: self.nodes } = forecast?;
+        let leaving = self.pods.iter().filter(|pod| replaced.contains(&pod.service()) && !pod.phase().is_terminal());
+        self.replaced_pods = leaving.cloned().collect();
 
-        self.replaced_pods = pods?;
-        self.replaced_pods.retain(|pod| replaced.contains(&pod.service()) && !pod.phase().is_terminal());
-        self.problems.extend(obstacles::problems(objects, conversion, workloads, &self.replaced_pods).await?);
+        let (forecast, obstacles) = tokio::try_join!(
+            scheduling::forecast(objects, survey, workloads, &replaced),
+            obstacles::problems(objects, conversion, workloads, &self.replaced_pods)
+        )?;
+        self.nodes = forecast.nodes;
+        self.problems = [forecast.problems, obstacles].concat();
         Ok(())
     }
 

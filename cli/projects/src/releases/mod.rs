@@ -19,7 +19,7 @@ use crate::cluster::workload::Workload;
 use crate::containers::{self, Container};
 use crate::images::catalog::cluster_images;
 use anyhow::{Context as _, anyhow, ensure};
-use skiff_client::kinds::{ConfigMap, ResourceExt as _};
+use skiff_client::kinds::{ConfigMap, Pod, ResourceExt as _};
 use skiff_compose::archive::{ArchiveError, pack};
 use skiff_compose::pins::{DIGEST, add_digests, without_digest};
 use skiff_compose::{PARTS, Record, WORKLOADS, version};
@@ -153,6 +153,7 @@ impl Releases {
         objects: &Objects,
         mut content: Vec<Value>,
         cause: Cause,
+        pods: &[Pod],
     ) -> anyhow::Result<Option<Attempt>> {
         for object in &mut content {
             self.pin(object);
@@ -161,29 +162,28 @@ impl Releases {
         let Some(release) = self.history.next(summarize(&content), cause, now()) else {
             return Ok(self.history.current().map(|current| Attempt { number: current.number, is_repeated: true }));
         };
-        self.review_current(objects).await?;
+        self.review_current(pods);
 
         let attempt = Attempt { number: release.number, is_repeated: false };
         Ok(self.add(objects, release, &content).await?.then_some(attempt))
     }
 
     /// Marks the release that is about to be replaced as failed if it crashes, so that no rollback chooses it.
-    async fn review_current(&mut self, objects: &Objects) -> anyhow::Result<()> {
+    fn review_current(&mut self, pods: &[Pod]) {
         let now = jiff::Timestamp::now();
         let changed = self.history.on_probation(now);
         let Some(number) = self.history.current().map(|current| current.number).filter(|_| !changed.is_empty()) else {
-            return Ok(());
+            return;
         };
 
         // A Job keeps the pods of its failed attempts.
         let is_suspect =
             |found: &Container| changed.contains(&found.pod.service()) && found.pod.restart_policy() == Some("Always");
-        let containers = containers::list(objects, &[]).await?;
-        if let Some(crashing) = containers.iter().find(|found| is_suspect(found) && found.is_crashing(now)) {
+        let mut containers = pods.iter().flat_map(containers::of_pod);
+        if let Some(crashing) = containers.find(|found| is_suspect(found) && found.is_crashing(now)) {
             eprintln!("warning: release {number} counts as failed, because {} crashes", crashing.service);
             self.history.set_outcome(number, Outcome::Failed, false);
         }
-        Ok(())
     }
 
     /// Whether a rollback has left the project behind its files and tags.
