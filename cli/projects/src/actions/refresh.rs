@@ -5,12 +5,14 @@ use crate::cluster::pod_spec::ServiceSpec as _;
 use crate::cluster::waiting::Waiting;
 use crate::cluster::workload::{Workload, template};
 use crate::project::author;
+use crate::project::record::StoredRecord;
 use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
 use crate::releases::{Cause, Outcome, Releases, snapshot};
+use crate::volumes::edits;
 use anyhow::ensure;
 use skiff_client::kinds::PodSpecExt as _;
-use skiff_compose::{copies, dns_label};
+use skiff_compose::{Conversion, Place, copies, dns_label};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeSet;
@@ -44,6 +46,52 @@ pub async fn copies(objects: &Objects, source: &ProjectSource, services: &[Strin
         eprintln!("warning: the copies of mounted files stay as they are: {error:#}");
     }
     objects.unlock().await;
+
+    if let Err(error) = objects.then_unlock(ship_edits(objects, source, services, waiting, command)).await {
+        eprintln!("warning: the volumes of writable mounts stay as they are: {error:#}");
+    }
+}
+
+async fn ship_edits(
+    objects: &Objects,
+    source: &ProjectSource,
+    services: &[String],
+    waiting: Waiting,
+    command: &str,
+) -> anyhow::Result<()> {
+    let binds = StoredRecord::load(objects, &[]).await?.record.binds;
+    if !binds.values().any(|bind| matches!(bind.place, Place::Volume { .. })) {
+        return Ok(());
+    }
+
+    let survey = Survey::load(objects).await?;
+    let mut conversion = convert(objects, source, &survey, services).await?;
+    // Only `up` fills a volume.
+    for claim in std::mem::take(&mut conversion.fills).keys() {
+        conversion.shipped.remove(claim);
+    }
+    if conversion.shipped.is_empty() || Releases::load(objects).await?.is_rolled_back() {
+        return Ok(());
+    }
+
+    waiting.lock(objects, command).await?;
+    edits::ship(objects, &conversion, waiting.progress).await
+}
+
+/// Converts the file, if it is that of the deployed project.
+async fn convert(
+    objects: &Objects,
+    source: &ProjectSource,
+    survey: &Survey,
+    services: &[String],
+) -> anyhow::Result<Conversion> {
+    let project = source.load()?;
+    source.ensure_same_origin(objects, survey, &author::origin(&project.dir).await)?;
+    let mut settings = source.settings(&project, &Selection::of(services.to_vec()));
+    survey.complete(&mut settings)?;
+    let conversion = skiff_compose::convert(&project, &settings)?;
+    ensure!(conversion.record.binds == settings.record.binds, "the file has other bind mounts than the project");
+    Ok(conversion)
 }
 
 struct Outdated {
@@ -83,13 +131,7 @@ impl Outdated {
             return Ok(outdated);
         }
 
-        let project = source.load()?;
-        source.ensure_same_origin(objects, &outdated.survey, &author::origin(&project.dir).await)?;
-        let mut settings = source.settings(&project, &Selection::of(services.to_vec()));
-        outdated.survey.complete(&mut settings)?;
-        let conversion = skiff_compose::convert(&project, &settings)?;
-        ensure!(conversion.record.binds == settings.record.binds, "the file has other bind mounts than the project");
-
+        let conversion = convert(objects, source, &outdated.survey, services).await?;
         for live in mounted {
             let Some(copy) = conversion.objects().find(|copy| copies::is_version_of(copy, live)) else { continue };
             if file_names(live) != file_names(copy) {
