@@ -28,6 +28,11 @@ impl ClusterImages {
         self.0.iter().find(|record| record.digest == id)
     }
 
+    /// Whether it has a namespace's copy of a pinned image from another registry.
+    pub fn has_copy(&self, image: &str, namespace: &str) -> bool {
+        ImageName::parse(image).is_ok_and(|name| self.get(&name.copy_in(namespace).to_string()).is_some())
+    }
+
     /// Whether it has a pinned image under any name of its repository.
     pub fn has_pinned(&self, image: &str) -> bool {
         let Ok(name) = ImageName::parse(image) else { return false };

@@ -1,13 +1,15 @@
 //! Reads each image's digest and settings before a deployment.
 
 use super::catalog::{CLUSTER_PREFIX, ClusterImages, cluster_images};
+use super::copies;
 use crate::cluster::objects::Objects;
 use crate::cluster::pod_spec::{ServiceSpec as _, image_of};
 use crate::cluster::workload::Workload;
 use crate::containers::{self, helper};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
+use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{Node, PodSpecExt as _, ResourceExt as _};
 use skiff_compose::pins::DIGEST;
 use skiff_compose::{Conversion, Image, Record};
@@ -19,6 +21,8 @@ use skiff_types::meta;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PULLS_MAX: usize = 4;
+/// Marks an image in the record, so that an unreachable registry does not delay every deployment.
+const COPY_FAILED: &str = "CopyFailed";
 
 /// When a node looks for a new image under a tag. The names are those of `imagePullPolicy`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -58,7 +62,7 @@ pub async fn ensure_available(
     for workload in Workload::all(conversion.objects()).iter().filter(|workload| !workload.is_scaled_to_zero()) {
         for spec in workload.specs() {
             let image = image_of(spec);
-            if is_deployed(image) || stored.has_pinned(image) {
+            if is_deployed(image) || stored.has_pinned(image) || stored.has_copy(image, &objects.api.namespace) {
                 continue;
             }
 
@@ -101,17 +105,113 @@ fn record_digests(stored: &ClusterImages, conversion: &Conversion, nodes: &[Node
     }
 }
 
-/// An image whose settings the record lacks.
+/// What the record and the cluster have of an image.
+#[derive(Clone, Copy)]
+struct Knowledge {
+    /// The record's entry needs no update.
+    is_current: bool,
+    /// The cluster has the image under its name.
+    is_in_cluster: bool,
+    /// It comes from another registry, and the server can copy it.
+    can_be_copied: bool,
+    /// The cluster lacks the recorded digest, and no copy of that has failed.
+    lacks_copy: bool,
+}
+
+#[derive(Debug, PartialEq)]
+enum Step {
+    ReadFromCluster,
+    /// Copy what the tag names now.
+    Copy,
+    /// Copy the recorded digest, which changes no service.
+    CopyRecorded,
+    PullOnNode,
+}
+
+impl Knowledge {
+    fn step(self) -> Option<Step> {
+        match self {
+            Knowledge { is_current: true, is_in_cluster: false, can_be_copied: true, lacks_copy: true } => {
+                Some(Step::CopyRecorded)
+            }
+            Knowledge { is_current: true, .. } => None,
+            Knowledge { is_in_cluster: true, .. } => Some(Step::ReadFromCluster),
+            Knowledge { can_be_copied: true, .. } => Some(Step::Copy),
+            _ => Some(Step::PullOnNode),
+        }
+    }
+}
+
+/// An image whose settings the record lacks, or of which the cluster lacks a copy.
 struct Inspection<'a> {
     image: &'a Image,
+    step: Step,
     /// Its ID in the cluster's registry.
     id: Option<&'a String>,
+    /// Its settings, if the server has reported them.
+    reported: Option<&'a Value>,
+    recorded: Value,
     /// The `imagePullPolicy` for a node that inspects it.
     policy: PullPolicy,
     workload: &'a Workload,
 }
 
-/// Updates the images in the record, and returns the failures. `pull` replaces the services' own policies.
+impl Inspection<'_> {
+    /// Returns the new entry for the record. `None` if a node is too old to report it.
+    async fn run(&self, objects: &Objects, progress: ProgressArgs) -> anyhow::Result<Option<Value>> {
+        let name = &self.image.name;
+        if let Some(reported) = self.reported {
+            return Ok(Some(self.keep_if_same(reported.clone())));
+        }
+        if let Some(id) = self.id {
+            match from_registry(objects, name, id).await {
+                Ok(found) => return Ok(Some(found)),
+                Err(error) => tracing::debug!(name, "cannot read the configuration: {error:#}"),
+            }
+        }
+
+        let _step = progress.step(format!("pulling {name}"));
+        let on_node = from_node(objects, name, self.policy, self.workload.node_selector());
+        let reference = match self.step {
+            Step::ReadFromCluster | Step::PullOnNode => return on_node.await,
+            Step::CopyRecorded => pinned(name, &self.recorded).unwrap_or_else(|| name.clone()),
+            Step::Copy => name.clone(),
+        };
+        let failure = match copies::store(objects, &reference).await {
+            Ok(found) => return Ok(Some(self.keep_if_same(found))),
+            Err(error) => format!("{error:#}").one_line(),
+        };
+
+        // A node may have the image, or reach a registry that the server's node does not.
+        let mut found = match self.step {
+            Step::CopyRecorded => Some(self.recorded.clone()),
+            _ => on_node.await.map_err(|error| anyhow!("{failure}\na pod cannot pull it either: {error:#}"))?,
+        };
+        eprintln!(
+            "warning: a failover needs the registry of {name}, until `skiff compose pull` can copy it to the cluster: {failure}"
+        );
+        if let Some(found) = &mut found {
+            found[COPY_FAILED] = true.into();
+        }
+        Ok(found)
+    }
+
+    /// Each platform of one digest has its own ID, and another ID would replace the pods.
+    fn keep_if_same(&self, mut found: Value) -> Value {
+        if found[DIGEST] == self.recorded[DIGEST] && self.id.is_none() {
+            found["Id"] = self.recorded["Id"].clone();
+        }
+        found
+    }
+}
+
+/// The image with the digest of its entry in the record.
+fn pinned(image: &str, recorded: &Value) -> Option<String> {
+    if image.contains('@') { Some(image.into()) } else { Some(format!("{image}@{}", recorded[DIGEST].as_str()?)) }
+}
+
+/// Updates the images in the record, copies those of other registries to the cluster, and returns the failures. `pull`
+/// replaces the services' own policies.
 pub async fn inspect_all(
     pull: Option<PullPolicy>,
     objects: &Objects,
@@ -120,9 +220,14 @@ pub async fn inspect_all(
     record: &mut Record,
     progress: ProgressArgs,
 ) -> Vec<String> {
-    let stored = cluster_images(objects).await;
+    let names = conversion.images.iter().map(|image| image.name.clone());
+    let pins = names.clone().filter_map(|name| pinned(&name, record.images.get(&name)?));
+    let references = names.chain(pins).collect();
+    let (stored, reports) = tokio::join!(cluster_images(objects), copies::in_cluster(objects, references));
+    let report_of = |reference: &str| reports.as_ref()?.get(reference);
     let workloads = Workload::all(conversion.objects());
-    let mut unknown = BTreeMap::new();
+
+    let mut inspections = BTreeMap::new();
     for image in &conversion.images {
         let id = stored.get(&image.name).map(|found| &found.digest);
         let policy = match pull.unwrap_or_else(|| PullPolicy::of(&image.pull_policy)) {
@@ -131,47 +236,43 @@ pub async fn inspect_all(
             policy => policy,
         };
 
-        let is_current = record.images.get(&image.name).is_some_and(|known| match id {
-            Some(id) => recorded_id(known) == id.as_str(),
-            None if known.get(DIGEST).is_none() => false,
-            None => policy != PullPolicy::Always && image.build.is_none() && !image.name.starts_with(CLUSTER_PREFIX),
-        });
+        let recorded = record.images.get(&image.name).cloned().unwrap_or_default();
+        let is_outside = !image.name.starts_with(CLUSTER_PREFIX);
+        let has_digest = recorded.get(DIGEST).is_some();
+        // An entry of an earlier release has no digest, and only a node knows which image runs under that tag.
+        let may_follow_tag = recorded.is_null() || has_digest || policy == PullPolicy::Always;
+        let reported = report_of(&image.name);
+        let knowledge = Knowledge {
+            is_current: match id {
+                Some(id) => recorded_id(&recorded) == id.as_str(),
+                None => has_digest && policy != PullPolicy::Always && image.build.is_none() && is_outside,
+            },
+            is_in_cluster: id.is_some() || reported.is_some(),
+            can_be_copied: reports.is_some() && is_outside && policy != PullPolicy::Never && may_follow_tag,
+            lacks_copy: recorded[COPY_FAILED] != true
+                && pinned(&image.name, &recorded).is_some_and(|pin| report_of(&pin).is_none()),
+        };
 
         let workload = workloads.iter().find(|workload| workload.spec_of(&image.service).is_some());
         if let Some(workload) = workload
             && !workload.is_scaled_to_zero()
-            && !is_current
+            && let Some(step) = knowledge.step()
         {
-            unknown.insert(&image.name, Inspection { image, id, policy, workload });
+            inspections.insert(&image.name, Inspection { image, step, id, reported, recorded, policy, workload });
         }
     }
 
-    let inspect = async |Inspection { image, id, policy, workload }: Inspection<'_>| {
-        if let Some(id) = id {
-            match from_registry(objects, &image.name, id).await {
-                Ok(found) => return Ok((image.name.clone(), Some(found))),
-                Err(error) => tracing::debug!(image.name, "cannot read the configuration: {error:#}"),
-            }
-        }
-        let _step = progress.step(format!("pulling {}", image.name));
-        let found = from_node(objects, &image.name, policy, workload.node_selector()).await;
-        found
-            .map(|found| (image.name.clone(), found))
-            .with_context(|| format!("the image {} of {}", image.name, image.service))
-    };
-
-    let mut results = stream::iter(unknown.into_values()).map(&inspect).buffered(PULLS_MAX);
+    let runs = stream::iter(inspections.values()).map(|inspection| inspection.run(objects, progress));
+    let results: Vec<_> = runs.buffered(PULLS_MAX).collect().await;
     let mut failures = Vec::new();
-    while let Some(result) = results.next().await {
+    for ((&name, inspection), result) in inspections.iter().zip(results) {
         match result {
-            Ok((name, Some(found))) => {
-                record.images.insert(name, found);
-            }
-            Ok((name, None)) => eprintln!(
+            Ok(Some(found)) => _ = record.images.insert(name.clone(), found),
+            Ok(None) => eprintln!(
                 "warning: a node of an earlier release cannot report the VOLUME and HEALTHCHECK of {name}; run \
-                     `skiff upgrade`, or name them in the file"
+                 `skiff upgrade`, or name them in the file"
             ),
-            Err(error) => failures.push(format!("{error:#}")),
+            Err(error) => failures.push(format!("the image {name} of {}: {error:#}", inspection.image.service)),
         }
     }
 
@@ -240,4 +341,26 @@ async fn from_node(
         Ok(description)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_image_that_the_cluster_lacks_is_copied() {
+        for (facts, expected) in [
+            ("current copyable", None),
+            ("current copyable uncopied", Some(Step::CopyRecorded)),
+            ("current uncopied", None),
+            ("stored copyable", Some(Step::ReadFromCluster)),
+            ("copyable", Some(Step::Copy)),
+            ("", Some(Step::PullOnNode)),
+        ] {
+            let [is_current, is_in_cluster, can_be_copied, lacks_copy] =
+                ["current", "stored", "copyable", "uncopied"].map(|fact| facts.contains(fact));
+
+            assert_eq!(Knowledge { is_current, is_in_cluster, can_be_copied, lacks_copy }.step(), expected, "{facts}");
+        }
+    }
 }

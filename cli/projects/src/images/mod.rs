@@ -2,5 +2,6 @@
 
 pub mod build;
 pub mod catalog;
+mod copies;
 pub mod inspect;
 pub mod pull;
