@@ -39,7 +39,14 @@ pub fn convert(
                 environment.extend(value.map(|value| (variable.clone(), value.clone())));
                 format!("env={variable}")
             }
-            None => format!("src={}", definition.required("file")?),
+            None => match context.project.stored.secrets.get(&name).map(|content| str::from_utf8(content)) {
+                Some(Ok(text)) if !text.contains('\0') => {
+                    let variable = format!("SKIFF_BUILD_SECRET_{}", environment.len());
+                    environment.push((variable.clone(), text.to_owned()));
+                    format!("env={variable}")
+                }
+                _ => format!("src={}", definition.required("file")?),
+            },
         };
         flags.push(format!("--secret=id={},{source}", secret.text("target")?.unwrap_or(name)));
         unsupported::report(context, secret)?;

@@ -84,10 +84,12 @@ pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 }
 
 /// A restored copy builds under its own names, because its original would deploy whatever their common tag names.
+/// So does a project's credential, which may push to no other.
 fn own_image(context: &Context<'_>, image: String) -> String {
     let namespace = &context.settings.namespace;
     let services = || context.project.document["services"].as_object().into_iter().flatten();
-    if context.settings.restraint.is_none() || services().any(|(name, _)| built_image(namespace, name) == image) {
+    let is_confined = context.settings.restraint.is_some() || context.settings.has_project_credential;
+    if !is_confined || services().any(|(name, _)| built_image(namespace, name) == image) {
         return image;
     }
 
@@ -155,7 +157,7 @@ fn words(context: &mut Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 }
 
 /// Also returns the unquoted shell operator at which the words end.
-fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
+pub fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;

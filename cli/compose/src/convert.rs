@@ -8,8 +8,8 @@ use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
 use crate::template::{template, template_mut};
 use crate::{
-    addresses, colocation, container, devices, files, network, ports, pre_start, schedules, security, service_names,
-    shared_pods, sites, traefik, ulimits, unsupported, volumes, volumes_from, workload,
+    addresses, colocation, conceal, container, devices, files, lost_variables, network, ports, pre_start, schedules,
+    security, service_names, shared_pods, sites, traefik, ulimits, unsupported, volumes, volumes_from, workload,
 };
 use anyhow::ensure;
 use skiff_json::{Value, json};
@@ -158,6 +158,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
         let is_mounted = context.result.bind_sources.iter().any(|source| source.starts_with(path));
         ensure!(is_mounted, "--rebind: no service mounts {}", path.display());
     }
+    lost_variables::check(&mut context);
     let unset = project.variables.unset.borrow();
     let unset = unset.iter().map(|name| format!("the variable {name} is not set, so it is empty; set it in .env"));
     context.result.variable_warnings = unset.collect();
@@ -213,6 +214,7 @@ fn convert_service(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draf
     volumes::convert(context, draft)?;
     devices::convert(context, draft)?;
     files::convert(context, draft)?;
+    conceal::convert(context, draft);
     volumes_from::convert(context, draft, earlier)?;
     volumes::add_image_volumes(context, draft)?;
     network::convert(context, draft)?;

@@ -60,7 +60,7 @@ pub fn rename(copy: &mut Value, name: &str) {
     }
 }
 
-fn is_running(version: &Value, workloads: &[Value]) -> bool {
+pub(crate) fn is_running(version: &Value, workloads: &[Value]) -> bool {
     workloads.iter().any(|workload| is_used_by(version, template(workload)))
 }
 

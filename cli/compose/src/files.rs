@@ -3,9 +3,9 @@
 use crate::fields::{Fields, scalar};
 use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, External, push};
-use crate::unsupported;
+use crate::{env_files, unsupported};
 use anyhow::{Context as _, bail, ensure};
-use skiff_json::{Map, Value, json};
+use skiff_json::{Value, json};
 use skiff_types::base64;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -24,45 +24,9 @@ pub struct File {
 }
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    env_files(context, draft)?;
+    env_files::convert(context, draft)?;
     for section in ["secrets", "configs"] {
         draft.fields.mappings(section)?.into_iter().try_for_each(|grant| grant_file(context, draft, section, grant))?;
-    }
-    Ok(())
-}
-
-fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let name = dns_label(&format!("{}-env", draft.service.name));
-    let mut values = Map::new();
-    let mut is_complete = true;
-    let mut variables = context.project.variables.clone();
-
-    for mut file in draft.fields.mappings("env_file")? {
-        let path = file.required("path")?;
-        let is_required = file.flag("required")? != Some(false);
-        let is_raw = file.parsed("format", "raw", |text| (text == "raw").then_some(()))?.is_some();
-        if Path::new(&path).exists() {
-            for (key, value) in variables.read_file(Path::new(&path), is_raw)? {
-                variables.values.entry(key.clone()).or_insert_with(|| value.clone());
-                values.insert(key, value.into());
-            }
-        } else if is_required {
-            context.result.missing.push(format!("{}: {path} does not exist; the Secret {name} needs it", file.path));
-            is_complete = false;
-        }
-        unsupported::report(context, file)?;
-    }
-
-    context.project.variables.unset.borrow_mut().extend(variables.unset.take());
-    if !values.is_empty() || !is_complete {
-        draft.container["envFrom"] = json!([{"secretRef": {"name": name}}]);
-    }
-    if !values.is_empty() && is_complete {
-        let data: Map = values
-            .into_iter()
-            .map(|(key, value)| (key, base64::encode(scalar(&value).unwrap_or_default().as_bytes()).into()))
-            .collect();
-        draft.service.objects.push(context.object("Secret", &name, Some(&draft.service.name), json!({"data": data})));
     }
     Ok(())
 }
@@ -70,7 +34,7 @@ fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()>
 /// Mounts an entry of a service's `secrets` or `configs`.
 fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut grant: Fields) -> anyhow::Result<()> {
     let source = grant.required("source")?;
-    let is_secret = section == "secrets";
+    let mut is_secret = section == "secrets";
     let mut definition = context.definition(section, &source, &grant.path)?;
     let target =
         Path::new(if is_secret { "/run/secrets" } else { "/" }).join(grant.text("target")?.as_ref().unwrap_or(&source));
@@ -88,7 +52,7 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
     let mut is_available = external.is_none();
 
     if let Some(external) = external {
-        name = dns_label(&own_name.or_else(|| scalar(external.get("name")?)).unwrap_or(source));
+        name = dns_label(&own_name.or_else(|| scalar(external.get("name")?)).unwrap_or_else(|| source.clone()));
         let kind = if is_secret { "Secret" } else { "ConfigMap" };
         let external = External { path: definition.path.clone(), kind, name: name.clone(), key: file.path.clone() };
         if context.settings.prints_manifests {
@@ -96,12 +60,24 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
         }
         context.result.externals.insert(external);
     } else if let Some(variable) = definition.text("environment")? {
+        is_secret |= context.project.variables.trace.borrow().sensitive.contains(&variable);
         let value = context.project.variables.values.get(&variable);
         file.content =
             value.with_context(|| format!("{}: set the variable {variable}", definition.path))?.clone().into();
     } else if let Some(content) = definition.take("content") {
+        let trace = context.project.variables.trace.borrow();
+        is_secret |= trace.sensitive_usages().any(|usage| usage.path == [section, source.as_str(), "content"]);
         file.content =
             scalar(&content).with_context(|| format!("{} must be a string", definition.at("content")))?.into();
+    } else if is_secret && let Some(stored) = context.project.stored.secrets.get(&source) {
+        file.content = stored.clone();
+        let path = definition.required("file")?;
+        if std::fs::read(&path).is_ok_and(|own| own != file.content) {
+            context.warn(format!(
+                "the stored secret {source} is used, which differs from {path}; `skiff compose env set --secret \
+                 {source}` replaces it"
+            ));
+        }
     } else {
         let path = definition.required("file")?;
         is_available = Path::new(&path).exists();
@@ -113,10 +89,11 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
             file.content = found.content;
             file.mode = 0o444 | (found.mode & 0o111);
         } else {
+            let advice = if is_secret { ", or `skiff compose env import` from a machine that has it" } else { "" };
             context
                 .result
                 .missing
-                .push(format!("{}: {path} does not exist; the object {name} needs it", definition.path));
+                .push(format!("{}: {path} does not exist; the object {name} needs it{advice}", definition.path));
         }
     }
 

@@ -16,11 +16,13 @@ mod build;
 mod claims;
 mod code_folders;
 mod colocation;
+mod conceal;
 mod container;
 mod convert;
 pub mod copies;
 mod devices;
 mod earlier;
+mod env_files;
 mod fields;
 mod files;
 mod hosts;
@@ -28,6 +30,7 @@ pub mod inert;
 mod jobs;
 mod kept_files;
 mod load;
+mod lost_variables;
 mod merge;
 mod names;
 mod network;
@@ -67,7 +70,7 @@ pub use merge::absolute;
 pub use names::{
     DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, HELPER_LABEL, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL,
     PART_OF_LABEL, PARTS, PROJECT_LABEL, RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, STOPPED, WORKLOADS, api_version,
-    dns_label, hash,
+    dns_label, hash, variables_secret,
 };
 pub use one_off::OneOff;
 pub use origin::{Origin, repository_id};
@@ -76,3 +79,4 @@ pub use record::{Place, Record};
 pub use sites::{SITE_ANNOTATION, has_sites, is_site};
 pub use skiff_folders::is_system_path;
 pub use template::{template, template_mut};
+pub use variables::stored::Stored;

@@ -6,6 +6,9 @@ use crate::merge::{absolute, long_form, make_absolute, merge, normalize};
 use crate::names::dns_label;
 use crate::tags::Tags;
 use crate::variables::Variables;
+use crate::variables::document::interpolate;
+use crate::variables::stored::Stored;
+use crate::variables::trace::{Lookup, Trace};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use skiff_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -26,6 +29,7 @@ pub struct Source {
     pub env_files: Vec<PathBuf>,
     pub name: Option<String>,
     pub environment: BTreeMap<String, String>,
+    pub stored: Stored,
 }
 
 /// A project's merged document, with its variables replaced.
@@ -36,6 +40,11 @@ pub struct Project {
     pub dir: PathBuf,
     pub(crate) document: Value,
     pub(crate) variables: Variables,
+    pub stored: Stored,
+    /// The variables of `.env` that have another value in the cluster.
+    pub(crate) overridden: Vec<String>,
+    /// Whether `.env`, or a file in its place, was read.
+    pub(crate) has_env_file: bool,
     files: Vec<PathBuf>,
 }
 
@@ -95,7 +104,13 @@ impl Project {
             .collect()
     }
 
-    /// The merged document, as a Compose file that can be read again.
+    /// The path of each secret that comes from a file.
+    pub fn secret_files(&self) -> BTreeMap<String, PathBuf> {
+        let secrets = self.document["secrets"].as_object().into_iter().flatten();
+        secrets.filter_map(|(name, secret)| Some((name.clone(), secret["file"].as_str()?.into()))).collect()
+    }
+
+    /// The merged document, as a Compose file that can be read again. Stored variables are not replaced in it.
     pub fn to_file(&self) -> Value {
         let mut document = self.document.clone();
         document["name"] = self.name.as_str().into();
@@ -106,16 +121,24 @@ impl Project {
             }
         }
         jobs::leave_services(&mut document);
-        escape_dollars(&mut document);
+        to_written_form(&mut document, "", &self.variables.trace.borrow());
         document
     }
 }
 
-fn escape_dollars(value: &mut Value) {
+/// Escapes dollar signs, and puts the references to stored variables back. `value` is that of `key`.
+fn to_written_form(value: &mut Value, key: &str, trace: &Trace) {
     match value {
-        Value::String(text) => *text = text.replace('$', "$$"),
-        Value::Array(items) => items.iter_mut().for_each(escape_dollars),
-        Value::Object(entries) => entries.values_mut().for_each(escape_dollars),
+        Value::String(text) => {
+            let usage = trace.sensitive_usages().find(|usage| usage.key() == key && usage.text == *text);
+            *text = usage.map_or_else(|| text.replace('$', "$$"), |usage| usage.template.clone());
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| to_written_form(item, key, trace)),
+        Value::Object(entries) => {
+            for (key, value) in entries {
+                to_written_form(value, key, trace);
+            }
+        }
         _ => {}
     }
 }
@@ -131,9 +154,66 @@ impl Source {
 
     pub fn load(&self) -> anyhow::Result<Project> {
         let (mut project, files) = self.locate()?;
+        self.add_stored(&mut project)?;
         project.document = read_all(&files, &project.dir, &project.variables, 0)?;
         jobs::join_services(&mut project.document)?;
         Ok(project)
+    }
+
+    /// The folder for relative paths.
+    pub fn dir(&self) -> anyhow::Result<PathBuf> {
+        Ok(self.locate()?.0.dir)
+    }
+
+    /// The variables of env files, and the names that they refer to but nothing sets.
+    pub fn read_env_files(&self, files: &[PathBuf]) -> anyhow::Result<(BTreeMap<String, String>, Vec<String>)> {
+        let mut variables = Variables { values: self.environment.clone(), ..Default::default() };
+        let mut found = BTreeMap::new();
+        for file in files {
+            found.extend(variables.read_file(&self.working_dir.join(file), false)?);
+            variables.values.extend(found.clone());
+        }
+        Ok((found, variables.unset.take().into_iter().collect()))
+    }
+
+    /// The environment and `--env-file` take precedence over the stored variables. `.env` does not, because a
+    /// developer's own would replace the values of production.
+    fn add_stored(&self, project: &mut Project) -> anyhow::Result<()> {
+        let local = &project.variables.values;
+        let mut trace = Trace {
+            sources: self.environment.keys().map(|name| (name.clone(), Lookup::Shell)).collect(),
+            ..Trace::default()
+        };
+        let mut values = if self.env_files.is_empty() { self.environment.clone() } else { local.clone() };
+
+        for (name, value) in &self.stored.variables {
+            trace.sensitive.insert(name.clone());
+            // A CI system turns a secret that it lacks into an empty variable.
+            if values.get(name).is_some_and(|own| !own.is_empty()) {
+                continue;
+            }
+
+            values.insert(name.clone(), value.clone());
+            trace.sources.insert(name.clone(), Lookup::Cluster);
+            if local.get(name) != Some(value) {
+                trace.unconfirmed.insert(name.clone());
+                project.overridden.extend(local.contains_key(name).then(|| name.clone()));
+            }
+        }
+        values.extend(local.get_key_value("COMPOSE_PROJECT_NAME").map(|(key, name)| (key.clone(), name.clone())));
+
+        project.variables.trace.replace(trace);
+        if self.stored.variables.is_empty() {
+            return Ok(());
+        }
+
+        project.variables.values = values;
+        if self.env_files.is_empty() {
+            // Its lines may refer to stored variables.
+            project.variables.unset.take();
+            project.variables = with_env_files(&project.variables, &[], &project.dir)?;
+        }
+        Ok(())
     }
 
     /// The project without its document, and its files.
@@ -156,6 +236,8 @@ impl Source {
         let dir = project_dir.unwrap_or_else(|| files[0].parent().unwrap_or(&self.working_dir).to_owned());
         let mut variables = with_env_files(&environment, &env_files, &dir)?;
 
+        let has_env_file = !env_files.is_empty() || dir.join(".env").is_file();
+
         let mut name = dir.file_name().map_or("default".into(), |name| name.to_string_lossy().into_owned());
         for file in &files {
             if let Some(declared_name) = scalar(&parse(file)?.0["name"]) {
@@ -166,7 +248,19 @@ impl Source {
         let name = explicit_name.filter(|name| !name.is_empty()).cloned().unwrap_or(name);
         variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
 
-        Ok((Project { name: dns_label(&name), dir, document: Value::Null, variables, files: files.clone() }, files))
+        Ok((
+            Project {
+                name: dns_label(&name),
+                dir,
+                document: Value::Null,
+                variables,
+                stored: self.stored.clone(),
+                overridden: Vec::new(),
+                has_env_file,
+                files: files.clone(),
+            },
+            files,
+        ))
     }
 }
 
@@ -230,20 +324,6 @@ fn parse_text(file: &Path, text: &str) -> anyhow::Result<(Value, Tags)> {
     Ok((document, tags))
 }
 
-fn interpolate(value: &mut Value, path: &str, variables: &Variables) -> anyhow::Result<()> {
-    match value {
-        Value::String(text) => *text = variables.interpolate(text).with_context(|| path[1..].to_owned())?,
-        Value::Array(items) => items.iter_mut().try_for_each(|item| interpolate(item, path, variables))?,
-        Value::Object(entries) => {
-            for (key, value) in entries {
-                interpolate(value, &format!("{path}.{key}"), variables)?;
-            }
-        }
-        _ => {}
-    }
-    Ok(())
-}
-
 fn members<'d>(document: &'d mut Value, key: &str) -> impl Iterator<Item = (&'d String, &'d mut Value)> {
     document.get_mut(key).and_then(Value::as_object_mut).into_iter().flatten()
 }
@@ -252,7 +332,7 @@ fn members<'d>(document: &'d mut Value, key: &str) -> impl Iterator<Item = (&'d 
 fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value, Tags)> {
     let (mut document, tags) = parse(file)?;
     let mut prepare = || {
-        interpolate(&mut document, "", variables)?;
+        interpolate(&mut document, &[], variables)?;
         for section in SECTIONS {
             for (name, service) in members(&mut document, section) {
                 let service = service.as_object_mut().with_context(|| format!("{section}.{name} is not a mapping"))?;

@@ -60,6 +60,11 @@ pub fn for_path(service: &str, path: &str) -> String {
     dns_label(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-"))
 }
 
+/// The Secret with the stored values that a container uses.
+pub fn variables_secret(container: &str) -> String {
+    dns_label(&format!("{container}-variables"))
+}
+
 /// The `apiVersion` of a kind that a project has.
 pub fn api_version(kind: &str) -> &'static str {
     match kind {

@@ -4,6 +4,7 @@
 
 use crate::inert::Claims;
 use crate::origin::Origin;
+use crate::variables::trace::Lookup;
 use crate::version;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,9 @@ pub struct Record {
     pub may_predate_records: Option<bool>,
     /// The `Id` and the configuration of each image, by its name in the file.
     pub images: BTreeMap<String, Value>,
+    /// The source that each variable had, without its value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, Lookup>,
     /// How often each service was recreated on request.
     pub recreations: BTreeMap<String, u64>,
     /// The services whose pods have the `ulimits` of their file, which earlier releases ignored.

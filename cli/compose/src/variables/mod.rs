@@ -1,9 +1,14 @@
 //! Variable interpolation, and the format of `.env` files.
 
+pub mod document;
+pub mod stored;
+pub mod trace;
+
 use anyhow::{Context as _, bail, ensure};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::rc::Rc;
 
 /// Bounds the recursion for `${A:-${B:-...}}`.
 const DEPTH_MAX: usize = 32;
@@ -15,6 +20,8 @@ pub struct Variables {
     pub values: BTreeMap<String, String>,
     /// The variables that were used without a value or a default.
     pub unset: RefCell<BTreeSet<String>>,
+    /// Clones share it.
+    pub trace: Rc<RefCell<trace::Trace>>,
 }
 
 fn name_length(text: &str) -> usize {
@@ -66,6 +73,8 @@ impl Variables {
         let (name, modifier) = expression.split_at(name_length(expression));
         let value =
             self.values.get(name).or_else(|| earlier.iter().rfind(|(key, _)| key == name).map(|(_, value)| value));
+        self.trace.borrow_mut().refer(name, value, !modifier.is_empty());
+
         let (operator, value) = match modifier.strip_prefix(':') {
             Some(operator) => (operator, value.filter(|value| !value.is_empty())),
             None => (modifier, value),
@@ -95,7 +104,12 @@ impl Variables {
 
     /// Errors quote no text, because it may be a password.
     fn parse(&self, text: &str, is_raw: bool) -> anyhow::Result<Vec<(String, String)>> {
-        let text = text.replace("\r\n", "\n");
+        let mut text = text.replace("\r\n", "\n");
+        // Some editors end each line with a carriage return alone.
+        if text.matches('\r').count() > text.trim_end().matches('\n').count() {
+            text = text.replace('\r', "\n");
+        }
+
         let mut found = Vec::new();
         let mut rest = text.trim_start();
 
@@ -112,7 +126,9 @@ impl Variables {
                 if end < line.len() && is_raw {
                     value = Some(line[end + 1..].to_owned());
                 } else if end < line.len() {
+                    let earlier = std::mem::take(&mut self.trace.borrow_mut().pending);
                     let (parsed, remainder) = self.value(&rest[end + 1..], &found).with_context(number)?;
+                    self.trace.borrow_mut().derive(name, earlier);
                     value = Some(parsed);
                     after = remainder;
                 }
@@ -164,6 +180,16 @@ mod tests {
 
     fn variables() -> Variables {
         Variables { values: [("A", "a"), ("E", "")].map(|(k, v)| (k.into(), v.into())).into(), ..Default::default() }
+    }
+
+    #[test]
+    fn every_kind_of_line_end_gives_the_same_variables() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = "# note\nX=1\nY=\"two\nlines\"\n".replace('\n', end);
+            let expected = [("X", "1"), ("Y", "two\nlines")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+
+            assert_eq!(variables().parse(&text, false).unwrap(), expected, "{end:?}");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::{Deployment, quota};
 use crate::cluster::object::{CLAIM, Object as _};
 use crate::cluster::objects::Objects;
 use crate::cluster::workload::Workload;
-use crate::images::build::build_for;
+use crate::images::build::{BuildPolicy, build_for};
 use crate::images::inspect::inspect_all;
 use crate::network::sites;
 use crate::plan::stale::Scope;
@@ -19,6 +19,7 @@ use crate::volumes::{earlier, edits, fill};
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
 use skiff_compose::{Conversion, OneOff, Project, Settings, copies, dns_label, pins};
+use skiff_operations::deployers;
 use skiff_types::meta;
 
 /// Converts the services that the command may change.
@@ -70,6 +71,22 @@ async fn fit_to_live(
     Ok(())
 }
 
+/// Reads the files, and returns them with the settings of the flags.
+fn load(
+    source: &ProjectSource,
+    selection: &Selection,
+    one_off: Option<&OneOff>,
+) -> anyhow::Result<(Project, Settings)> {
+    let mut project = source.load()?;
+    let mut flags = source.settings(&project, selection);
+
+    if let Some(one_off) = one_off {
+        one_off.add_to(&mut project, &flags.namespace, &std::env::current_dir()?)?;
+        flags.one_off = Some(one_off.name.clone());
+    }
+    Ok((project, flags))
+}
+
 impl<'a> Deployment<'a> {
     /// Takes the project's lock, and does everything that can fail without changing a service.
     pub async fn prepare(
@@ -80,41 +97,40 @@ impl<'a> Deployment<'a> {
         changes: &'a Changes,
         one_off: Option<&OneOff>,
     ) -> anyhow::Result<Deployment<'a>> {
-        let mut project = source.load()?;
-        let mut flags = source.settings(&project, selection);
-        if let Some(one_off) = one_off {
-            one_off.add_to(&mut project, &flags.namespace, &std::env::current_dir()?)?;
-            flags.one_off = Some(one_off.name.clone());
-        }
-
-        let complete = |survey: &Survey, flags: &Settings| {
-            let mut settings = flags.clone();
+        let dir = source.source()?.dir()?;
+        let complete = |survey: &Survey, project: &Project, mut settings: Settings| {
             survey.complete(&mut settings)?;
             settings.record.has_ingresses = selection.traefik.unwrap_or(settings.record.has_ingresses);
-            changes.add_to(&mut settings, &project)?;
+            changes.add_to(&mut settings, project)?;
             anyhow::Ok(settings)
         };
 
         let command = if one_off.is_some() { "run" } else { "up" };
-        if !options.waiting.lock(objects, command).await? {
+        let is_new = !options.waiting.lock(objects, command).await?;
+        if is_new {
             // A file with an error leaves no namespace behind.
+            let (project, flags) = load(source, selection, one_off)?;
             let survey = Survey::load(objects).await?;
-            convert(&project, &complete(&survey, &flags)?, options)?;
+            convert(&project, &complete(&survey, &project, flags)?, options)?;
             survey.ensure_namespace(objects).await?;
-            flags.record.may_predate_records = Some(false);
             options.waiting.lock(objects, command).await?;
         }
 
-        let (survey, origin, user, commit) = tokio::join!(
+        let (fetched, survey, origin, user, commit) = tokio::join!(
+            source.fetch_variables(objects),
             Survey::load(objects),
-            author::origin(&project.dir),
+            author::origin(&dir),
             author::user(objects),
-            author::commit(&project.dir)
+            author::commit(&dir)
         );
         let mut survey = survey?;
         source.ensure_same_origin(objects, &survey, &origin)?;
 
-        let mut settings = complete(&survey, &flags)?;
+        fetched?;
+        let (project, mut flags) = load(source, selection, one_off)?;
+        flags.record.may_predate_records = is_new.then_some(false);
+        flags.has_project_credential = options.build != BuildPolicy::Never && deployers::is_deployer(&user);
+        let mut settings = complete(&survey, &project, flags)?;
         let releases = Releases::load_and_adopt(objects, &survey.live).await?;
         releases.complete(&mut settings.record);
         settings.record.origin = Some(origin);

@@ -2,6 +2,7 @@
 
 use super::catalog::{cluster_images, full_name, is_selected};
 use crate::cluster::objects::Objects;
+use crate::project::author;
 use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
 use anyhow::{bail, ensure};
@@ -9,6 +10,7 @@ use skiff_client::ConfigSource;
 use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_compose::{Build, Conversion, Project, Settings};
 use skiff_console::progress::ProgressArgs;
+use skiff_operations::deployers;
 use skiff_operations::failure::if_permitted;
 
 /// When a deployment builds an image.
@@ -50,6 +52,7 @@ pub async fn build_services(
     if let Some(survey) = if_permitted(Survey::load(objects).await)? {
         project.ensure_is_deployed_project(objects, &survey).await?;
         settings.restraint = survey.restraint;
+        settings.has_project_credential = deployers::is_deployer(&author::user(objects).await);
     }
 
     let mut builds = selected_builds(&file, &settings)?;

@@ -4,3 +4,4 @@ pub mod author;
 pub mod record;
 pub mod source;
 pub mod survey;
+pub mod variables;

@@ -1,16 +1,20 @@
 //! Selects a project's files and its cluster, and the services and settings of a conversion.
 
-use super::author;
 use super::survey::Survey;
+use super::{author, variables};
 use crate::cluster::objects::Objects;
 use crate::cluster::pod_spec::ServiceSpec as _;
 use crate::lineage;
 use skiff_base::escape::Escape as _;
 use skiff_client::{Api, ConfigSource};
-use skiff_compose::{Conversion, Origin, Project, Record, Settings, Source, dns_label};
+use skiff_compose::{Conversion, Origin, Project, Record, Settings, Source, Stored, dns_label};
+use skiff_operations::failure::if_permitted;
+use std::cell::RefCell;
 use std::path::PathBuf;
+use std::time::Duration;
 
 pub const VOLUME_SIZE: &str = "10Gi";
+const OPTIONAL_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a project comes from, and where it runs. An unset field has Compose's default.
 pub struct ProjectSource {
@@ -24,6 +28,8 @@ pub struct ProjectSource {
     /// Accept a deployed project of this name that came from an unrelated folder.
     pub take_over: bool,
     pub cluster: ConfigSource,
+    /// Empty until [`ProjectSource::fetch_variables`].
+    pub stored: RefCell<Stored>,
     /// False in the client-only binary, which has no `skiff build`.
     pub can_build: bool,
 }
@@ -47,7 +53,7 @@ impl Selection {
 }
 
 impl ProjectSource {
-    fn source(&self) -> anyhow::Result<Source> {
+    pub fn source(&self) -> anyhow::Result<Source> {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
@@ -62,6 +68,7 @@ impl ProjectSource {
             env_files: self.env_files.clone(),
             name: self.project_name.clone(),
             environment: std::env::vars_os().filter_map(text).collect(),
+            stored: self.stored.borrow().clone(),
         })
     }
 
@@ -85,6 +92,22 @@ impl ProjectSource {
         let mut api = Api::load(&self.cluster)?;
         api.namespace = self.namespace.clone().unwrap_or_else(|| project.clone());
         Ok(Objects::new(api, project))
+    }
+
+    /// Reads the stored variables for [`ProjectSource::load`], unless the user may not.
+    pub async fn fetch_variables(&self, objects: &Objects) -> anyhow::Result<()> {
+        let stored = if_permitted(variables::read(objects).await)?;
+        self.stored.replace(stored.unwrap_or_default());
+        Ok(())
+    }
+
+    /// The same for a command that also works without a cluster.
+    pub async fn fetch_variables_if_reachable(&self) {
+        let fetch =
+            async { tokio::time::timeout(OPTIONAL_FETCH_TIMEOUT, self.fetch_variables(&self.connect()?)).await? };
+        if let Err(error) = fetch.await {
+            tracing::debug!("cannot read the stored variables: {error:#}");
+        }
     }
 
     pub fn load(&self) -> anyhow::Result<Project> {
@@ -148,6 +171,9 @@ impl ProjectSource {
         let workloads = if services.is_empty() { Vec::new() } else { objects.workloads().await? };
         for name in services {
             let is_deployed = workloads.iter().any(|workload| workload.spec_of(&dns_label(name)).is_some());
+            if !is_deployed {
+                self.fetch_variables(&objects).await?;
+            }
             let is_defined = || self.load().is_ok_and(|project| project.enabled_services(&["*".into()]).contains(name));
             anyhow::ensure!(is_deployed || is_defined(), "the project {} has no service {name}", objects.project);
         }

@@ -108,6 +108,17 @@ impl Survey {
         Ok(())
     }
 
+    /// Creates the namespace ahead of the first deployment, which then knows that no earlier release has used it.
+    pub async fn reserve_namespace(&mut self, objects: &Objects) -> anyhow::Result<()> {
+        if !self.lacks_namespace {
+            return Ok(());
+        }
+
+        self.ensure_namespace(objects).await?;
+        self.stored.record.may_predate_records = Some(false);
+        self.stored.save(objects).await
+    }
+
     /// Whether the project has services or data.
     pub fn is_in_use(&self, objects: &Objects) -> bool {
         let has_folders = self.stored.record.binds.values().any(|bind| bind.place != Place::Copy);

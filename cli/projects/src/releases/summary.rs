@@ -5,7 +5,7 @@ use crate::cluster::pod_spec::{ServiceSpec as _, image_of};
 use crate::cluster::workload::Workload;
 use serde::{Deserialize, Serialize};
 use skiff_compose::pins::without_digest;
-use skiff_compose::{HASH_ANNOTATION, addresses, copies, hash};
+use skiff_compose::{HASH_ANNOTATION, addresses, copies, hash, variables_secret};
 use skiff_json::{Value, json};
 use skiff_types::compose::{IMAGE_IDS, KEEP_FILES, value_of};
 use skiff_types::meta;
@@ -72,8 +72,13 @@ fn summarize_service(workload: &Workload, objects: &[Value]) -> Service {
         hash(json!(entries.collect::<BTreeSet<_>>()).to_string())
     };
 
+    let holds_variables =
+        |part: &&Value| workload.specs().any(|spec| variables_secret(&spec.name) == copies::base_name(part));
+    let (stored, files): (Vec<_>, Vec<_>) = files.into_iter().partition(holds_variables);
+
     let mut images = BTreeMap::new();
-    let mut variables = Vec::new();
+    let mut variables: Vec<_> = stored.iter().map(|secret| [copies::base_name(secret), content_hash(secret)]).collect();
+    variables.sort_unstable();
     for container in workload.specs() {
         let image = Image::of(workload.pod_annotation(IMAGE_IDS), &container.name, image_of(container));
         images.insert(container.name.clone(), image);

@@ -153,6 +153,9 @@ impl NamespaceCopy {
         }
 
         if let Some(project) = &self.restraint.lineage.renamed_project {
+            if meta::kind(object) == "Secret" && meta::name(object) == skiff_compose::Stored::name(project) {
+                saved.key = Key::new(name, skiff_compose::Stored::name(name));
+            }
             inert::rename_project(object, project, name);
         }
         for key in [USED_FOLDERS, USED_PATHS, skiff_types::kept_files::LEDGER] {

@@ -31,6 +31,13 @@ pub fn run(project: &ProjectSource, selection: &Selection) -> anyhow::Result<()>
 
     let mut text = String::new();
     for object in conversion.objects() {
+        if meta::kind(object) == "Secret" && !loaded.stored.is_empty() {
+            let name = meta::name(object);
+            eprintln!(
+                "warning: secret/{name} is left out, because it may hold stored values; `skiff compose up` creates it"
+            );
+            continue;
+        }
         text += "---\n";
         skiff_types::yaml::write(object, &mut text);
     }

@@ -70,6 +70,7 @@ impl ProjectArgs {
             namespace: self.namespace,
             take_over: self.take_over,
             cluster: self.cluster.source(),
+            stored: Default::default(),
             can_build: machine.can_build_images(),
         }
     }
@@ -127,6 +128,9 @@ pub struct ImageArgs {
     /// Accepted for compatibility
     #[arg(long, hide = true)]
     quiet_pull: bool,
+    /// Accepted for compatibility; your registry login is always used
+    #[arg(long, hide = true)]
+    with_registry_auth: bool,
 }
 
 /// The flags that `up` and `run` share.

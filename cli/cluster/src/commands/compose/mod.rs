@@ -1,10 +1,12 @@
 //! `skiff compose`: runs a Compose project on the cluster. The engine is `skiff_projects`.
 
+mod access;
 mod build;
 mod config;
 mod convert;
 mod cp;
 mod down;
+mod env;
 mod exec;
 mod flags;
 mod history;
@@ -47,6 +49,8 @@ enum Command {
     Down(down::DownArgs),
     History(history::HistoryArgs),
     Rollback(rollback::RollbackArgs),
+    Env(env::EnvArgs),
+    Access(access::AccessArgs),
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
     Exec(exec::ExecArgs),
@@ -82,11 +86,33 @@ pub async fn run(ComposeArgs { project, command }: ComposeArgs, machine: &dyn Ma
         tracing::debug!("cannot tell whether the project is a copy: {error:#}");
     }
 
+    // `up` reads them under the project's lock, and the other commands need no file.
+    match command {
+        Command::Config(_) | Command::Convert(_) => project.fetch_variables_if_reachable().await,
+        Command::Run(_)
+        | Command::Down(_)
+        | Command::Rm(_)
+        | Command::Rollback(_)
+        | Command::Start(_)
+        | Command::Restart(_)
+        | Command::Pull(_)
+        | Command::Build(_)
+        | Command::Env(_)
+        | Command::Access(_) => {
+            if let Ok(objects) = project.connect() {
+                project.fetch_variables(&objects).await?;
+            }
+        }
+        _ => {}
+    }
+
     match command {
         Command::Up(args) => return up::run(&project, args).await,
         Command::Down(args) => down::run(&project, args).await?,
         Command::History(args) => history::run(&project, &args).await?,
         Command::Rollback(args) => rollback::run(&project, args).await?,
+        Command::Env(args) => env::run(&project, args).await?,
+        Command::Access(args) => access::run(&project, args).await?,
         Command::Ps(args) => ps::run(&project, &args).await?,
         Command::Logs(args) => logs::run(project, args).await?,
         Command::Exec(args) => return exec::run(&project, args).await,
