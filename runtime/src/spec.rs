@@ -85,6 +85,8 @@ pub struct ContainerSpec {
     pub layers: Vec<String>,
     /// Program and arguments. The program is looked up in the `PATH` of `env` when it has no slash.
     pub args: Vec<String>,
+    /// Runs no program, and exits with 0 at SIGTERM. It keeps a pod running whose work happens beside its containers.
+    pub is_idle: bool,
     /// Name and value pairs. Only `HOME`, `PATH`, `HOSTNAME` and (for a terminal) `TERM` are added, if missing.
     pub env: Vec<(String, String)>,
     /// Working directory, created if missing; empty means `/`.

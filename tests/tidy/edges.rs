@@ -112,9 +112,10 @@ fn a_change_to_the_api_rules_rebuilds_thirteen_crates_at_most() {
 
 /// The libraries under `controller/` and `runtime/` that the client may use. They decide, or read a format, and run no
 /// server, node or container.
-const PORTABLE: [&str; 12] = [
+const PORTABLE: [&str; 13] = [
     "backup",
     "base",
+    "context",
     "disruption",
     "health-controller",
     "oci",

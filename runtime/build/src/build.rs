@@ -6,95 +6,46 @@ use crate::arguments::{Arguments, architecture_of, platform};
 use crate::builder::Builder;
 use crate::cache::{CacheEntry, CacheKey};
 use crate::configuration::Configuration;
-use crate::context::{BuildContext, resolve_stdin};
-use crate::copy::{self, CopySource};
+use crate::context::BuildContext;
+use crate::copy::{self, CopySource, Selection};
 use crate::dockerfile::{Copy, Dockerfile, Instruction, Kind};
 use crate::error::{Error, Result};
+use crate::masking::Masking;
 use crate::mounts::{self, Mount};
 use crate::plan::{Base, BuildPlan, Stage};
 use crate::prepare::{Inputs, Origin, PreparedMounts};
 use crate::progress::{BuildEvent, Progress};
 use crate::state::{RunStep, StageState, Work};
-use crate::tree::Filter;
-use crate::{layer, place, run};
+use crate::{layer, place, run, split};
 use parking_lot::{Mutex, MutexGuard};
-use skiff_runtime::image::{Credentials, Digest, ImageName, LayerRecord};
+use skiff_context::messages::Settings;
+use skiff_context::tree::Query;
+use skiff_runtime::image::{Digest, ImageName, LayerRecord};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Instant;
 use tokio::task::block_in_place;
 
 /// The maximum layer count that all stores and runtimes support.
 const LAYERS_MAX: usize = 127;
 
-/// Build options.
-#[derive(Debug, Clone, Default)]
-pub struct BuildOptions {
-    /// The build context directory, or `-` for stdin.
-    pub context: PathBuf,
-    /// The Dockerfile, or `-` for stdin; defaults to `Dockerfile` in the context.
-    pub dockerfile: Option<PathBuf>,
-    /// Names for the image, in any form.
-    pub names: Vec<String>,
-    /// Values for `ARG`.
-    pub arguments: BTreeMap<String, String>,
-    /// The stage to build; defaults to the last.
-    pub target: Option<String>,
-    /// Ignore the build cache.
-    pub no_cache: bool,
-    /// Ignore the build cache in the stages with these names.
-    pub no_cache_stages: Vec<String>,
-    /// Run all steps without a network.
-    pub no_network: bool,
-    /// Lines for the `/etc/hosts` of steps.
-    pub extra_hosts: String,
-    /// The size of each step's `/dev/shm`; 0 for the default.
-    pub shm_bytes: u64,
-    /// Pull base images even if they are cached.
-    pub pull: bool,
-    /// The target platform, such as `linux/amd64`; defaults to the host's.
-    pub platform: Option<String>,
-    /// Labels in addition to the Dockerfile's.
-    pub labels: BTreeMap<String, String>,
-    /// Secrets that steps may mount, by ID.
-    pub secrets: BTreeMap<String, Vec<u8>>,
-    /// Upper limit for all timestamps, in Unix seconds (`SOURCE_DATE_EPOCH`).
-    pub source_date_epoch: Option<i64>,
-    /// Registry credentials in Docker config format; may be empty.
-    pub docker_config: Vec<u8>,
-}
-
-/// An additional source of base images, such as a cluster.
-pub trait ImageSource: Send + Sync {
-    /// Fetches an image into a store. Returns false if it is unavailable.
-    fn fetch(&self, store: &ImageStore, image: &str) -> impl Future<Output = bool> + Send;
-}
-
-/// No additional source.
-impl ImageSource for () {
-    async fn fetch(&self, _: &ImageStore, _: &str) -> bool {
-        false
-    }
+/// Provides base images.
+pub trait BaseImages: Sync {
+    /// Puts an image into the store, unless it is there and current.
+    fn provide(&self, store: &ImageStore, name: &str) -> impl Future<Output = Result<ImageRecord>> + Send;
 }
 
 /// Builds an image and tags it.
-///
-/// # Errors
-/// Fails, with the line number, if the Dockerfile is invalid or a step fails.
-pub async fn build(
+pub async fn execute(
     builder: &Builder,
-    options: &BuildOptions,
-    image_source: &impl ImageSource,
+    options: &Settings,
+    file: Dockerfile,
+    names: &[ImageName],
+    context: &dyn BuildContext,
+    base_images: &impl BaseImages,
     progress: &dyn Progress,
 ) -> Result<ImageRecord> {
-    let names = options.names.iter().map(|name| parse_tag(name)).collect::<Result<Vec<_>>>()?;
     let target = architecture_of(options.platform.as_deref().unwrap_or("local")).map_err(Error::new)?;
-
-    let scratch = builder.images().scratch()?;
-    let (dir, dockerfile) = resolve_stdin(&options.context, options.dockerfile.as_deref(), scratch.path())?;
-    let (context, file) = BuildContext::open(&dir, dockerfile.as_deref(), &builder.digest_cache_dir())?;
-
     let mut arguments = Arguments::new(options.arguments.clone(), &format!("linux/{target}"), file.escape);
     for name in arguments.unused(&file.instructions) {
         progress.report(BuildEvent::Warning(format!(
@@ -114,7 +65,7 @@ pub async fn build(
     let mut build = Build {
         builder,
         options,
-        image_source,
+        base_images,
         progress,
         context,
         arguments,
@@ -131,18 +82,7 @@ pub async fn build(
     let state = result?;
     synced?;
 
-    build.context.save_digests()?;
-    build.finish(state, &names)
-}
-
-fn parse_tag(text: &str) -> Result<ImageName> {
-    let name = ImageName::parse(text)?;
-    match name.digest {
-        None => Ok(name),
-        Some(_) => Err(Error::new(format!(
-            "{text} contains a digest, which is derived from the content: use a name and a tag"
-        ))),
-    }
+    build.finish(state, names)
 }
 
 /// The outcome of a step that changes the filesystem.
@@ -153,10 +93,10 @@ struct StepResult {
 
 struct Build<'a, O> {
     builder: &'a Builder,
-    options: &'a BuildOptions,
-    image_source: &'a O,
+    options: &'a Settings,
+    base_images: &'a O,
     progress: &'a dyn Progress,
-    context: BuildContext,
+    context: &'a dyn BuildContext,
     arguments: Arguments,
     plan: BuildPlan,
     /// The architecture of stages that specify none.
@@ -169,7 +109,7 @@ struct Build<'a, O> {
     new_entries: Mutex<Vec<(String, CacheEntry)>>,
 }
 
-impl<O: ImageSource> Build<'_, O> {
+impl<O: BaseImages> Build<'_, O> {
     async fn build_stages(&mut self) -> Result<StageState> {
         let mut last = StageState::default();
         for number in self.plan.needed.clone() {
@@ -212,17 +152,18 @@ impl<O: ImageSource> Build<'_, O> {
             }
 
             let started_at = Instant::now();
-            let result = self.apply_work(number, &state, work).await.map_err(|error| error.at(&instruction.place))?;
-            match &result {
-                Some(result) if result.is_cached => self.progress.report(BuildEvent::Cached),
-                Some(_) => self.progress.report(BuildEvent::Done { ms: started_at.elapsed().as_millis() }),
-                None => {}
+            let results = self.apply_work(number, &state, work).await.map_err(|error| error.at(&instruction.place))?;
+            if results.is_empty() {
+                state.record(&instruction.text, None, None);
+            } else if results.iter().all(|result| result.is_cached) {
+                self.progress.report(BuildEvent::Cached);
+            } else {
+                self.progress.report(BuildEvent::Done { ms: started_at.elapsed().as_millis() });
             }
 
-            let entry = result.map(|result| result.entry);
-            let created = entry.as_ref().map(|entry| entry.created.clone());
-            state.record(&instruction.text, entry.and_then(|entry| entry.layer), created.as_deref());
-
+            for StepResult { entry, .. } in results {
+                state.record(&instruction.text, entry.layer, Some(&entry.created));
+            }
             if state.layers.len() > LAYERS_MAX {
                 let message = format!(
                     "the image has more than {LAYERS_MAX} layers now: combine steps (RUN one && two), or copy into a new stage"
@@ -250,16 +191,16 @@ impl<O: ImageSource> Build<'_, O> {
         self.progress.report(BuildEvent::Step { stage, number, of: total, text });
     }
 
-    /// Applies an instruction's filesystem changes, if it has any.
-    async fn apply_work(&self, stage: usize, state: &StageState, work: Work) -> Result<Option<StepResult>> {
+    /// Applies an instruction's filesystem changes. Returns one result for each layer that it may add.
+    async fn apply_work(&self, stage: usize, state: &StageState, work: Work) -> Result<Vec<StepResult>> {
         match work {
-            Work::Nothing => Ok(None),
-            Work::Directory { path, owner } => self.directory(stage, state, &path, &owner).map(Some),
-            Work::Copy(copy) => self.copy(stage, state, &copy).await.map(Some),
+            Work::Nothing => Ok(Vec::new()),
+            Work::Directory { path, owner } => Ok(vec![self.directory(stage, state, &path, &owner)?]),
+            Work::Copy(copy) => self.copy(stage, state, &copy).await,
             Work::Run(mut step) => {
                 step.no_network |= self.options.no_network;
                 step.shm_bytes = self.options.shm_bytes;
-                self.run(stage, state, &step).await.map(Some)
+                Ok(vec![self.run(stage, state, &step).await?])
             }
         }
     }
@@ -314,25 +255,51 @@ impl<O: ImageSource> Build<'_, O> {
         self.cache_result(key, layer)
     }
 
-    async fn copy(&self, stage: usize, state: &StageState, copy: &Copy) -> Result<StepResult> {
+    async fn copy(&self, stage: usize, state: &StageState, copy: &Copy) -> Result<Vec<StepResult>> {
         let layers = match &copy.from {
             Some(name) => Some(self.layers_of(stage, name).await?),
             None => None,
         };
-        let from = layers.map_or_else(|| CopySource::Context(&self.context), CopySource::Layers);
+        let from = layers.map_or_else(|| CopySource::Context(self.context), CopySource::Layers);
         let store = self.builder.images();
-        let selection = copy::select(store, copy, &from).await?;
+        let mut selection = copy::select(store, copy, &from).await?;
         if copy.from.is_none() && selection.chosen.is_empty() && selection.created.is_empty() {
             self.progress.report(BuildEvent::Warning(format!("no file matches {}", copy.sources.join(" "))));
         }
 
+        let may_split = self.builder.sandbox.is_some() && !copy.link && selection.created.is_empty();
+        if !may_split || !split::is_worthwhile(&selection.chosen, state.layers.len()) {
+            return Ok(vec![self.copy_layer(stage, &state.layers, copy, &from, &selection)?]);
+        }
+
+        let (directories, parts) = split::split(selection.chosen.remove(0));
+        selection.chosen = vec![directories];
+        let first = self.copy_layer(stage, &state.layers, copy, &from, &selection)?;
+        let below = [&state.layers, first.entry.layer.as_slice()].concat();
+
+        let mut results = vec![first];
+        for part in parts {
+            selection.chosen = vec![part];
+            results.push(self.copy_layer(stage, &below, copy, &from, &selection)?);
+        }
+        Ok(results)
+    }
+
+    fn copy_layer(
+        &self,
+        stage: usize,
+        below: &[LayerRecord],
+        copy: &Copy,
+        from: &CopySource<'_>,
+        selection: &Selection,
+    ) -> Result<StepResult> {
         // A linked copy is independent of the base layers, except for resolving owner names.
-        let base_layers = if copy.link && copy.chown.is_none() { &[][..] } else { &state.layers };
+        let base_layers = if copy.link && copy.chown.is_none() { &[][..] } else { below };
         let mut key = CacheKey::new("copy", base_layers, self.options.source_date_epoch);
         key.copy(copy);
         key.sources(&selection.chosen);
         key.sources(&selection.created);
-        if let CopySource::Layers(layers) = &from {
+        if let CopySource::Layers(layers) = from {
             key.layers(layers);
             for source in &copy.sources {
                 key.add(source.as_bytes());
@@ -344,7 +311,10 @@ impl<O: ImageSource> Build<'_, O> {
         }
 
         let source_date_epoch = self.options.source_date_epoch;
-        let layer = block_in_place(|| copy::apply(store, copy, &from, &selection, &state.layers, source_date_epoch))?;
+        let layer = block_in_place(|| {
+            self.context.fetch(&selection.chosen)?;
+            copy::apply(self.builder.images(), copy, from, selection, below, source_date_epoch)
+        })?;
         self.cache_result(key, layer)
     }
 
@@ -352,7 +322,7 @@ impl<O: ImageSource> Build<'_, O> {
         let native = platform();
         let target_platform = format!("linux/{}", self.architecture(stage));
         if native != target_platform {
-            let advice = "run it in a stage FROM --platform=$BUILDPLATFORM, and COPY --from that";
+            let advice = "run it in a stage FROM --platform=$BUILDPLATFORM, and COPY --from that, or build on a node of that platform";
             return Err(Error::new(format!(
                 "this machine is {native}, and cannot run programs for {target_platform}: {advice}"
             )));
@@ -374,7 +344,8 @@ impl<O: ImageSource> Build<'_, O> {
                     Some(Origin::Layers(layers))
                 }
                 Mount::Bind { source, .. } => {
-                    let sources = block_in_place(|| self.context.tree().find(source, &Filter::default()))?;
+                    let query = Query { sources: vec![source.clone()], ..Query::default() };
+                    let sources = block_in_place(|| self.context.select(&query))?;
                     key.sources(&sources);
                     Some(Origin::Context(sources))
                 }
@@ -393,7 +364,8 @@ impl<O: ImageSource> Build<'_, O> {
         let caches = self.builder.caches();
         let inputs = Inputs {
             store,
-            context: &self.context,
+            context: self.context,
+            etc: self.builder.etc(),
             secrets: &self.options.secrets,
             extra_hosts: &self.options.extra_hosts,
             caches: &caches,
@@ -402,8 +374,8 @@ impl<O: ImageSource> Build<'_, O> {
         let prepared = block_in_place(|| PreparedMounts::new(&inputs, step, &mounts))?;
 
         let source_date_epoch = self.options.source_date_epoch;
-        let layer =
-            run::run(self.builder.runtime(), step, &prepared, &state.layers, source_date_epoch, self.progress).await?;
+        let progress = Masking::new(self.progress, &self.options.secrets);
+        let layer = run::run(self.builder, step, &prepared, &state.layers, source_date_epoch, &progress).await?;
         self.cache_result(key, layer)
     }
 
@@ -418,26 +390,9 @@ impl<O: ImageSource> Build<'_, O> {
         self.built_stages.get(&number).map(|state| state.layers.clone()).ok_or_else(not_built)
     }
 
-    /// Resolves an image from the local store, the additional source, or its registry.
     async fn resolve_image(&self, stage: usize, name: &str) -> Result<StageState> {
         let store = &self.builder.images().for_architecture(self.architecture(stage));
-        let mut stored = if self.options.pull { None } else { store.resolve(name) };
-        if stored.is_none() && self.image_source.fetch(store, name).await {
-            stored = store.resolve(name);
-        }
-
-        let record = match stored {
-            Some(record) => record,
-            None => {
-                let parsed = ImageName::parse(name)?;
-                self.progress.report(BuildEvent::Pulling { image: name });
-                let credentials = Credentials::from_user_config(&self.options.docker_config, &parsed);
-                let report = |progress| self.progress.report(BuildEvent::PullProgress(progress));
-                let pulled = store.pull_with_progress(name, credentials.as_ref(), &report).await;
-                self.progress.report(BuildEvent::PullEnded);
-                pulled?
-            }
-        };
+        let record = self.base_images.provide(store, name).await?;
 
         let configuration = serde_json::from_value(store.configuration(&record.id)?);
         let configuration =

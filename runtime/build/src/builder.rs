@@ -6,10 +6,13 @@
 
 use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
+use crate::limits::Limits;
+use crate::sandbox::Sandbox;
 use skiff_runtime::owned::ProcessDir;
 use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// An open build data directory.
 pub struct Builder {
@@ -17,6 +20,8 @@ pub struct Builder {
     runtime: Runtime,
     pub(crate) cache: Cache,
     process_dir: ProcessDir,
+    /// Set for a build in the cluster.
+    pub(crate) sandbox: Option<Sandbox>,
 }
 
 impl Builder {
@@ -25,6 +30,10 @@ impl Builder {
     /// # Errors
     /// Fails if the directory or the cgroups are not writable; this needs root.
     pub fn open(dir: &Path, insecure: &[String]) -> Result<Builder> {
+        Builder::open_in(dir, insecure, None)
+    }
+
+    pub(crate) fn open_in(dir: &Path, insecure: &[String], sandbox: Option<Sandbox>) -> Result<Builder> {
         private::dir(dir).map_err(Error::io("make", dir))?;
         let dir = dir.canonicalize().map_err(Error::io("open", dir))?;
 
@@ -35,19 +44,23 @@ impl Builder {
             ProcessDir::create_in(&run_dir, sweep).map_err(Error::io("create a working directory in", &run_dir))?;
 
         let name = process_dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let runtime = Runtime::open(RuntimeConfig {
+        let config = RuntimeConfig {
             state_dir: process_dir.path().to_owned(),
             image_dir: dir.join("images"),
             cgroup_parent: format!("/skiff-build-{name}"),
             insecure_registries: insecure.to_vec(),
-        })?;
+        };
+        let runtime = match &sandbox {
+            Some(sandbox) => Runtime::open_in(config, sandbox.cgroup().child("steps"))?,
+            None => Runtime::open(config)?,
+        };
         runtime.images().trust(dir.join("registries"));
 
         let cache = Cache::open(&dir.join("cache"))?;
         let digests = dir.join("digests");
         fs::create_dir_all(&digests).map_err(Error::io("make", &digests))?;
 
-        Ok(Builder { dir, runtime, cache, process_dir })
+        Ok(Builder { dir, runtime, cache, process_dir, sandbox })
     }
 
     /// Returns the store of built and pulled images.
@@ -57,6 +70,20 @@ impl Builder {
 
     pub(crate) fn runtime(&self) -> &Runtime {
         &self.runtime
+    }
+
+    /// Limits the CPU weight and the memory of builds. The result watches the other limits.
+    pub fn limit(&self, timeout: Duration) -> Result<Limits> {
+        let (cgroup, outermost) = match &self.sandbox {
+            Some(sandbox) => (sandbox.cgroup(), &sandbox.pod_cgroup),
+            None => (self.runtime.cgroup().clone(), self.runtime.cgroup()),
+        };
+        Limits::apply(&cgroup, outermost.clone(), self.dir.clone(), timeout)
+    }
+
+    /// Returns the directory with the `hosts` and `resolv.conf` of steps.
+    pub(crate) fn etc(&self) -> &Path {
+        self.sandbox.as_ref().map_or(Path::new("/etc"), |sandbox| &sandbox.etc)
     }
 
     /// Returns the directory for `RUN --mount=type=cache`.

@@ -7,10 +7,10 @@
 use crate::dockerfile::Copy;
 use crate::error::{Error, Result};
 use crate::state::RunStep;
-use crate::tree::{Kind, Source};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skiff_base::atomic::{AtomicFile, Durability};
+use skiff_context::tree::{Kind, Source};
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::LayerRecord;
 use std::fs::{self, File};
@@ -179,7 +179,7 @@ mod tests {
     /// Every input that could change a result changes the key.
     #[test]
     fn every_input_changes_key() {
-        let entry = |name: &str, mode: u32, kind: Kind| crate::tree::Entry {
+        let entry = |name: &str, mode: u32, kind: Kind| skiff_context::tree::Entry {
             path: "anywhere".into(),
             below: name.into(),
             kind,
@@ -189,7 +189,7 @@ mod tests {
             shared: None,
         };
 
-        let source = |name: &str, entries: Vec<crate::tree::Entry>| Source {
+        let source = |name: &str, entries: Vec<skiff_context::tree::Entry>| Source {
             name: name.into(),
             parents: PathBuf::new(),
             is_directory: true,

@@ -1,197 +1,41 @@
-//! The build context: its directory, Dockerfile and `.dockerignore`.
+//! What a build needs from its context, which is a folder of this machine or of a client.
 
-use crate::archive;
-use crate::digests::DigestCache;
-use crate::dockerfile::{Dockerfile, decode};
-use crate::error::{Error, Result};
-use crate::ignore::DockerIgnore;
-use crate::tree::SourceTree;
-use nix::fcntl::OFlag;
+use crate::error::Result;
+use skiff_context::folder::Folder;
+use skiff_context::tree::{Entry, Query, Source, SourceTree};
 use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
+use std::io;
 
-/// Read limit for the Dockerfile and ignore files, which have stricter limits of their own.
-const TEXT_BYTES_MAX: u64 = 64 << 20;
-
-/// The default names of the Dockerfile, in order of preference.
-const NAMES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
-
-/// A build context.
-#[derive(Debug)]
-pub struct BuildContext {
-    root: OwnedFd,
-    ignore: DockerIgnore,
-    digests: DigestCache,
+/// The contents of selected files.
+pub trait Files: Sync {
+    fn content(&self, entry: &Entry) -> io::Result<File>;
 }
 
-impl BuildContext {
-    /// Opens a context with the given or default Dockerfile. `cache_dir` is the digest cache directory.
-    ///
-    /// # Errors
-    /// Fails if the directory or file is missing or cannot be parsed.
-    pub fn open(dir: &Path, dockerfile: Option<&Path>, cache_dir: &Path) -> Result<(BuildContext, Dockerfile)> {
-        let root = File::open(dir).map_err(Error::io("open the context", dir))?;
-        if !root.metadata().is_ok_and(|metadata| metadata.is_dir()) {
-            return Err(Error::new(format!("the context {} is not a directory", dir.display())));
-        }
+/// The methods block.
+pub trait BuildContext: Files {
+    fn select(&self, query: &Query) -> Result<Vec<Source>>;
+    /// Makes the contents available. A step whose result is cached needs none.
+    fn fetch(&self, sources: &[Source]) -> Result<()>;
+}
 
-        let default = NAMES.iter().find(|name| dir.join(name).symlink_metadata().is_ok()).unwrap_or(&NAMES[0]);
-        let path = dockerfile.map_or_else(|| dir.join(default), PathBuf::from);
-        let bytes = read(&root, dir, &path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if path.is_symlink() => {
-                Error::new(format!("{} links to no file in the context: name its target with -f", path.display()))
-            }
-            io::ErrorKind::NotFound => Error::new(format!("there is no {}: name another with -f", path.display())),
-            _ => Error::io("read", &path)(error),
-        })?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let file = Dockerfile::read(&name, &bytes)?;
-
-        // A Dockerfile-specific ignore file takes precedence over the context's.
-        let mut specific_ignore = path.clone().into_os_string();
-        specific_ignore.push(".dockerignore");
-        let mut ignore = DockerIgnore::default();
-        for path in [PathBuf::from(specific_ignore), dir.join(".dockerignore")] {
-            match read(&root, dir, &path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(Error::io("read", &path)(error)),
-                Ok(bytes) => {
-                    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                    ignore = DockerIgnore::read(&name, &decode(&name, &bytes)?.0)?;
-                    break;
-                }
-            }
-        }
-
-        let canonical_dir = dir.canonicalize().map_err(Error::io("open the context", dir))?;
-        let name = skiff_runtime::image::Digest::of(canonical_dir.as_os_str().as_encoded_bytes());
-        let digests = DigestCache::open(&cache_dir.join(name.hex()));
-        Ok((BuildContext { root: root.into(), ignore, digests }, file))
-    }
-
-    /// Returns the context's file tree.
-    pub fn tree(&self) -> SourceTree<'_> {
-        SourceTree { root: &self.root, ignore: &self.ignore, digests: Some(&self.digests) }
-    }
-
-    /// Saves the file digests for the next build.
-    ///
-    /// # Errors
-    /// Fails if they cannot be written.
-    pub fn save_digests(&self) -> Result<()> {
-        self.digests.save()
+impl Files for SourceTree<'_> {
+    fn content(&self, entry: &Entry) -> io::Result<File> {
+        self.open(&entry.path)
     }
 }
 
-/// Returns the context directory and the Dockerfile, after storing the one that is `-` from stdin in `scratch`. A
-/// context from stdin is a tar archive, or a Dockerfile without other files.
-pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> Result<(PathBuf, Option<PathBuf>)> {
-    let dash = Path::new("-");
-    let stdin_path = scratch.join("stdin");
-    let context_dir = scratch.join("context");
-    let save = || {
-        let mut file = File::options().read(true).write(true).create_new(true).open(&stdin_path)?;
-        io::copy(&mut io::stdin(), &mut file)?;
-        file.rewind().map(|()| file)
-    };
-    let unpack = || {
-        let mut file = save()?;
-        std::fs::create_dir(&context_dir)?;
-        let is_archive = archive::is_archive(&mut file)?;
-        if is_archive {
-            archive::unpack(&file, &context_dir)?;
-        }
-        Ok(is_archive)
-    };
-    let stdin_error = |error: io::Error| Error::new(format!("read stdin: {error}"));
-
-    match (dir == dash, dockerfile == Some(dash)) {
-        (true, true) => Err(Error::new("stdin cannot be both the context and the Dockerfile")),
-        (false, false) => Ok((dir.to_owned(), dockerfile.map(PathBuf::from))),
-        (false, true) => save().map(|_| (dir.to_owned(), Some(stdin_path.clone()))).map_err(stdin_error),
-        (true, false) => match (unpack().map_err(stdin_error)?, dockerfile) {
-            (true, _) => Ok((context_dir.clone(), dockerfile.map(|name| context_dir.join(name)))),
-            (false, None) => Ok((context_dir, Some(stdin_path))),
-            (false, Some(_)) => Err(Error::new("with -f, the context on stdin must be a tar archive")),
-        },
+impl Files for Folder {
+    fn content(&self, entry: &Entry) -> io::Result<File> {
+        self.tree().content(entry)
     }
 }
 
-/// Reads a file. A path in the context `dir` is resolved within it, as BuildKit does: a link in a checked-out
-/// repository must not expose the host's files.
-fn read(context: &File, dir: &Path, path: &Path) -> io::Result<Vec<u8>> {
-    let absolute = std::path::absolute(path)?;
-    let relative = absolute.strip_prefix(std::path::absolute(dir)?).ok();
-    let file = match relative.filter(|relative| !relative.components().any(|part| part == Component::ParentDir)) {
-        Some(relative) => {
-            let handle = File::from(skiff_runtime::open_in_root(context.as_raw_fd(), relative, OFlag::O_PATH)?);
-            if !handle.metadata()?.is_file() {
-                return Err(io::Error::other("it is not a regular file"));
-            }
-            File::open(skiff_runtime::fd_path(&handle))?
-        }
-        None => File::open(path)?,
-    };
-
-    let mut bytes = Vec::new();
-    file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tree::Filter;
-    use std::fs;
-
-    #[test]
-    fn dockerfile_ignore_file_takes_precedence() {
-        let temp = skiff_test_support::temp_dir("context");
-        let dir = temp.path().to_owned();
-        for (name, text) in [("Dockerfile", "FROM a"), ("x.Dockerfile", "FROM b"), ("one", ""), ("two", "")] {
-            fs::write(dir.join(name), text).unwrap();
-        }
-
-        fs::write(dir.join(".dockerignore"), "one\n*file").unwrap();
-        fs::write(dir.join("x.Dockerfile.dockerignore"), "two").unwrap();
-        let is_included = |dockerfile: Option<&str>, name: &str| {
-            let (context, _) =
-                BuildContext::open(&dir, dockerfile.map(|name| dir.join(name)).as_deref(), &dir).unwrap();
-            context.tree().find(name, &Filter::default()).is_ok()
-        };
-
-        assert_eq!(
-            [is_included(None, "one"), is_included(None, "two"), is_included(None, "Dockerfile")],
-            [false, true, false]
-        );
-        assert_eq!([is_included(Some("x.Dockerfile"), "one"), is_included(Some("x.Dockerfile"), "two")], [true, false]);
-
-        let open_error =
-            |dir: &Path, file: Option<&Path>| BuildContext::open(dir, file, Path::new("/none")).unwrap_err().message;
-        assert!(open_error(&dir.join("none"), None).contains("open the context"));
-        assert!(open_error(&dir.join("one"), None).contains("not a directory"));
-        assert!(open_error(&dir, Some(&dir.join("none"))).contains("name another with -f"));
+impl BuildContext for Folder {
+    fn select(&self, query: &Query) -> Result<Vec<Source>> {
+        Ok(self.tree().select(query)?)
     }
 
-    #[test]
-    fn links_do_not_leave_the_context() {
-        let temp = skiff_test_support::temp_dir("context-links");
-        let top = temp.path().join("top");
-        let dir = top.join("context");
-        fs::create_dir_all(&dir).unwrap();
-        fs::write(top.join("outside"), "FROM a").unwrap();
-        fs::write(dir.join("inside"), "FROM a").unwrap();
-        let opens = |target: &Path| {
-            let _ = fs::remove_file(dir.join("Dockerfile"));
-            std::os::unix::fs::symlink(target, dir.join("Dockerfile")).unwrap();
-            [None, Some(dir.join("Dockerfile"))].map(|file| BuildContext::open(&dir, file.as_deref(), &top).is_ok())
-        };
-
-        assert_eq!(opens(Path::new("../outside")), [false; 2]);
-        assert_eq!(opens(&top.join("outside")), [false; 2]);
-        assert_eq!(opens(Path::new("inside")), [true; 2]);
-        assert!(BuildContext::open(&dir, Some(&dir.join("../outside")), &top).is_ok(), "-f may name any file");
+    fn fetch(&self, _: &[Source]) -> Result<()> {
+        Ok(())
     }
 }

@@ -1,16 +1,17 @@
 //! The Dockerfile `COPY` and `ADD` instructions. Sources are selected first to compute the cache key, and copied only
 //! on a cache miss.
 
-use crate::context::BuildContext;
-use crate::digests::DigestCache;
+use crate::context::{BuildContext, Files};
 use crate::dockerfile::Copy;
 use crate::error::{Error, Result};
-use crate::ignore::DockerIgnore;
 use crate::permissions::{Mode, owner};
 use crate::place::{CopyTarget, place};
-use crate::tree::{Filter, Source, SourceTree};
+use crate::root::KernelRoot;
 use crate::{archive, fetch, layer};
 use nix::fcntl::OFlag;
+use skiff_context::digests::DigestCache;
+use skiff_context::ignore::DockerIgnore;
+use skiff_context::tree::{Filter, Query, Source, SourceTree};
 use skiff_runtime::image::{LayerRecord, ScratchDir};
 use skiff_runtime::{ImageStore, open_in_root};
 use std::fs::{self, File};
@@ -26,7 +27,7 @@ const ACCOUNTS_BYTES_MAX: u64 = 4 << 20;
 /// The source of a copy.
 pub enum CopySource<'a> {
     /// The build context.
-    Context(&'a BuildContext),
+    Context(&'a dyn BuildContext),
     /// A stage or an image.
     Layers(Vec<LayerRecord>),
 }
@@ -78,8 +79,8 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
     }
 
     let chosen = match from {
-        CopySource::Context(context) => block_in_place(|| find_sources(&context.tree(), copy, &paths))?,
-        CopySource::Layers(_) => Vec::new(),
+        CopySource::Context(context) if !paths.is_empty() => block_in_place(|| context.select(&query(copy, &paths)))?,
+        _ => Vec::new(),
     };
     let has_no_source = matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty();
     if has_no_source && !copy.target.ends_with('/') {
@@ -88,15 +89,13 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
 
     let created = with_source_tree(scratch.path(), |tree| {
         let matched = names.iter().map(|name| tree.find(&escape_pattern(name), &Filter::default()));
-        Ok(matched.collect::<Result<Vec<_>>>()?.concat())
+        Ok(matched.collect::<std::result::Result<Vec<_>, _>>()?.concat())
     })?;
     Ok(Selection { chosen, created, download_count: urls.len(), scratch })
 }
 
-fn find_sources(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
-    let exclude = exclusions(copy)?;
-    let filter = Filter { exclude: exclude.as_ref(), parents: copy.parents };
-    Ok(sources.iter().map(|source| tree.find(source, &filter)).collect::<Result<Vec<_>>>()?.concat())
+fn query(copy: &Copy, sources: &[&String]) -> Query {
+    Query { sources: sources.iter().copied().cloned().collect(), exclude: copy.exclude.clone(), parents: copy.parents }
 }
 
 /// Escapes glob characters in a literal name.
@@ -111,15 +110,13 @@ fn no_match_error(copy: &Copy) -> Error {
     Error::new(format!("there is nothing that {} matches", copy.sources.join(" ")))
 }
 
-fn exclusions(copy: &Copy) -> Result<Option<DockerIgnore>> {
-    let mut ignore = DockerIgnore::default();
-    copy.exclude.iter().try_for_each(|pattern| ignore.add(pattern)).map_err(Error::new)?;
-    Ok((!copy.exclude.is_empty()).then_some(ignore))
-}
-
 fn with_source_tree<T>(dir: &Path, work: impl FnOnce(&SourceTree<'_>) -> Result<T>) -> Result<T> {
     let root = OwnedFd::from(File::open(dir).map_err(Error::io("open", dir))?);
-    work(&SourceTree { root: &root, ignore: &DockerIgnore::default(), digests: Some(&DigestCache::default()) })
+    work(&SourceTree {
+        root: &KernelRoot(&root),
+        ignore: &DockerIgnore::default(),
+        digests: Some(&DigestCache::default()),
+    })
 }
 
 /// Copies the selection into the image. Returns the resulting layer, if anything changed.
@@ -145,7 +142,7 @@ pub fn apply(
     let base_names = if copy.link { Vec::new() } else { base_names };
     let base_layers = if copy.link { &[][..] } else { base_layers };
 
-    let put = |tree: &SourceTree<'_>, sources: &[Source], root: &OwnedFd, default_owner: Option<(u32, u32)>| {
+    let put = |tree: &dyn Files, sources: &[Source], root: &OwnedFd, default_owner: Option<(u32, u32)>| {
         place(
             tree,
             sources,
@@ -155,8 +152,8 @@ pub fn apply(
     match from {
         CopySource::Context(context) => store.with_mounted(&base_names, Some(scratch.path()), |root| {
             let (archives, files) =
-                split_archives(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
-            put(&context.tree(), &files, root, Some((0, 0)))?;
+                split_archives(*context, &selection.chosen, copy.add && copy.unpack != Some(false))?;
+            put(*context, &files, root, Some((0, 0)))?;
             for file in archives {
                 with_unpacked(store, &file, |tree, sources| put(tree, sources, root, None))?;
             }
@@ -171,8 +168,8 @@ pub fn apply(
         })??,
         CopySource::Layers(layers) => store.with_mounted(&store.names(layers), None, |source| {
             let ignore = DockerIgnore::default();
-            let tree = SourceTree { root: source, ignore: &ignore, digests: None };
-            let matched = find_sources(&tree, copy, &copy.sources.iter().collect::<Vec<_>>())?;
+            let tree = SourceTree { root: &KernelRoot(source), ignore: &ignore, digests: None };
+            let matched = tree.select(&query(copy, &Vec::from_iter(&copy.sources)))?;
             if matched.is_empty() && !copy.target.ends_with('/') {
                 return Err(no_match_error(copy));
             }
@@ -184,19 +181,18 @@ pub fn apply(
 }
 
 /// Splits sources into opened archives and other files.
-fn split_archives(tree: &SourceTree<'_>, sources: &[Source], should_unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
+fn split_archives(tree: &dyn Files, sources: &[Source], should_unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
     let mut archives = Vec::new();
     let mut others = Vec::new();
     for source in sources {
-        let path =
-            source.entries.first().map(|entry| entry.path.as_path()).filter(|_| should_unpack && !source.is_directory);
-        let file = match path {
-            Some(path) => {
+        let entry = source.entries.first().filter(|_| should_unpack && !source.is_directory);
+        let file = match entry {
+            Some(entry) => {
                 let open = || {
-                    let mut file = tree.open(path)?;
+                    let mut file = tree.content(entry)?;
                     Ok(archive::is_archive(&mut file)?.then_some(file))
                 };
-                open().map_err(Error::io("read", path))?
+                open().map_err(Error::io("read", &entry.path))?
             }
             None => None,
         };
@@ -218,7 +214,7 @@ fn with_unpacked(
     let scratch = store.scratch()?;
     archive::unpack(file, scratch.path()).map_err(|error| Error::new(format!("unpack the archive: {error}")))?;
     let root = OwnedFd::from(File::open(scratch.path()).map_err(Error::io("open", scratch.path()))?);
-    let tree = SourceTree { root: &root, ignore: &DockerIgnore::default(), digests: None };
+    let tree = SourceTree { root: &KernelRoot(&root), ignore: &DockerIgnore::default(), digests: None };
     put(&tree, &tree.find(".", &Filter::default())?)
 }
 

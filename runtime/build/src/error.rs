@@ -3,16 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-/// A line of a Dockerfile.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SourceLine {
-    /// The file name as given.
-    pub file: String,
-    /// The 1-based line at which the instruction starts.
-    pub line: usize,
-    /// The source text.
-    pub text: String,
-}
+pub use skiff_context::error::{SourceLine, sanitize};
 
 /// A build or Dockerfile parsing error.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,9 +19,6 @@ pub struct Error {
 /// Result of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Maximum number of characters of a source line to display.
-const SHOWN_MAX: usize = 200;
-
 impl Error {
     /// Creates an error without a location.
     pub fn new(message: impl Into<String>) -> Error {
@@ -39,8 +27,8 @@ impl Error {
 
     /// Creates an error for a failed file operation, such as `read` or `write`.
     pub fn io(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
-        let path = path.to_owned();
-        move |error| Error::new(format!("{verb} {}: {error}", sanitize(&path.to_string_lossy())))
+        let describe = skiff_context::error::Error::io(verb, path);
+        move |error| describe(error).into()
     }
 
     /// Attaches a location unless the error has one.
@@ -53,8 +41,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(location) = &self.location else { return f.write_str(&self.message) };
-        let text: String = sanitize(&location.text).chars().take(SHOWN_MAX).collect();
-        write!(f, "{}:{}: {}\n{:>6} | {text}", location.file, location.line, self.message, location.line)
+        location.write(&self.message, f)
     }
 }
 
@@ -72,9 +59,10 @@ impl From<skiff_runtime::Error> for Error {
     }
 }
 
-/// Replaces control characters in untrusted text for terminal output.
-pub fn sanitize(text: &str) -> String {
-    text.chars().map(|character| if character.is_control() { char::REPLACEMENT_CHARACTER } else { character }).collect()
+impl From<skiff_context::error::Error> for Error {
+    fn from(error: skiff_context::error::Error) -> Error {
+        Error { message: error.message, location: error.location, exit_code: None }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Source: Dockerfile reference, "Environment replacement".
 
-use crate::pattern::{Cut, cut, replace};
+use skiff_context::pattern::{Cut, cut, replace};
 use std::iter::Peekable;
 use std::str::Chars;
 

@@ -1,9 +1,10 @@
 //! Exports the files of a built image into a directory.
 
 use crate::error::{Error, Result};
-use crate::ignore::DockerIgnore;
 use crate::place::{CopyTarget, place};
-use crate::tree::{Filter, SourceTree};
+use crate::root::KernelRoot;
+use skiff_context::ignore::DockerIgnore;
+use skiff_context::tree::{Filter, SourceTree};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -16,7 +17,7 @@ use std::path::Path;
 pub fn extract(store: &ImageStore, image: &ImageRecord, destination: &Path) -> Result<()> {
     let target = OwnedFd::from(File::open(destination).map_err(Error::io("open", destination))?);
     store.with_mounted(&store.names(&image.layers), None, |root| {
-        let tree = SourceTree { root, ignore: &DockerIgnore::default(), digests: None };
+        let tree = SourceTree { root: &KernelRoot(root), ignore: &DockerIgnore::default(), digests: None };
         let sources = tree.find(".", &Filter::default())?;
         place(&tree, &sources, &CopyTarget { root: &target, path: "/", owner: Some((0, 0)), mode: None })
     })?

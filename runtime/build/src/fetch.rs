@@ -1,9 +1,9 @@
 //! HTTP downloads for `ADD`. Source: Dockerfile reference, "Adding files from a URL".
 
 use crate::error::{Error, Result};
-use crate::tree::Hasher;
 use reqwest::{Response, Url};
 use sha2::{Digest, Sha256};
+use skiff_context::tree::Hasher;
 use skiff_daemon::errors::error_chain;
 use std::fs::{self, File};
 use std::io::Write;

@@ -3,10 +3,12 @@
 //! ```text
 //!   dockerfile ─► plan          stage selection and order                     pure functions
 //!                 state         each instruction's effect on the image
-//!                 tree, cache   input files and cache lookup
+//!                 cache         cache lookup
 //!   build ─────► copy, run      copies files and runs commands                side effects
 //!                 layer         turns the changes into a layer
 //! ```
+//!
+//! `local` gives a build its context and base images from this machine, and `worker` from a client and an agent.
 //!
 //! Emulation of other platforms and Dockerfile linting are deliberately not supported.
 
@@ -20,31 +22,38 @@ mod cache;
 mod configuration;
 mod context;
 mod copy;
-mod digests;
 mod dockerfile;
 mod error;
 mod expand;
 mod extract;
 mod fetch;
-mod ignore;
 mod layer;
+mod limits;
+mod local;
+mod masking;
 mod mounts;
-mod pattern;
 mod permissions;
 mod place;
 mod plan;
 mod prepare;
 mod progress;
 mod prune;
+mod root;
 mod run;
+mod sandbox;
+mod split;
 mod state;
-mod tree;
+mod stdin;
+pub mod worker;
 mod xattrs;
 
 pub use arguments::architecture_of;
-pub use build::{BuildOptions, ImageSource, build};
 pub use builder::Builder;
 pub use error::{Error, Result, SourceLine, sanitize};
 pub use extract::extract;
+pub use limits::Limits;
+pub use local::{BuildOptions, ImageSource, build};
 pub use progress::{BuildEvent, Progress};
 pub use prune::{Keep, Pruned};
+pub use sandbox::Sandbox;
+pub use skiff_context::messages::Settings;

@@ -2,9 +2,9 @@
 //!
 //! Source: Dockerfile reference, "COPY", "Destination". Existing directories retain their owners and permissions.
 
+use crate::context::Files;
 use crate::error::{Error, Result, sanitize};
 use crate::permissions::Mode;
-use crate::tree::{Entry, Hasher, Kind, Source, SourceTree};
 use crate::xattrs::{self, Attributes};
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{
@@ -13,6 +13,7 @@ use nix::sys::stat::{
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 use sha2::{Digest, Sha256};
+use skiff_context::tree::{Entry, Hasher, Kind, Source};
 use skiff_runtime::{clean, fd_path, open_in_root};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,7 +37,7 @@ pub struct CopyTarget<'a> {
 ///
 /// # Errors
 /// Fails on a file-directory conflict, if a file changed after selection, or if the disk is full.
-pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>) -> Result<()> {
+pub fn place(tree: &dyn Files, sources: &[Source], target: &CopyTarget<'_>) -> Result<()> {
     let mut copier = Copier { tree, target, parent: None, hard_links: BTreeMap::new() };
     let target_path = clean(Path::new(target.path));
     let is_into_directory = target.path.ends_with('/') || copier.is_directory(&target_path);
@@ -80,7 +81,7 @@ pub fn directory(root: &OwnedFd, path: &str, owner: (u32, u32)) -> io::Result<()
 }
 
 struct Copier<'a> {
-    tree: &'a SourceTree<'a>,
+    tree: &'a dyn Files,
     target: &'a CopyTarget<'a>,
     /// The most recent parent directory, cached because files arrive in directory order.
     parent: Option<(PathBuf, OwnedFd)>,
@@ -195,13 +196,13 @@ fn remove_existing(parent: &OwnedFd, name: &Path) -> io::Result<()> {
 
 /// Copies a file's content and returns its extended attributes.
 fn write(
-    tree: &SourceTree<'_>,
+    tree: &dyn Files,
     entry: &Entry,
     digest: Option<&[u8; 32]>,
     parent: &OwnedFd,
     name: &Path,
 ) -> io::Result<Attributes> {
-    let mut source = tree.open(&entry.path)?;
+    let mut source = tree.content(entry)?;
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let mut file = File::from(openat(parent, name, flags, Bits::from_bits_truncate(0o600))?);
     let Some(digest) = digest else {

@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::mounts::{Mount, Sharing};
 use crate::place::{CopyTarget, place};
 use crate::state::RunStep;
-use crate::tree::Source;
+use skiff_context::tree::Source;
 use skiff_runtime::image::{LayerRecord, ScratchDir};
 use skiff_runtime::{EntryKind, ImageStore, Pod, Tmpfs, spec};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// Host files that every step gets for name resolution.
-const HOST_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+pub const HOST_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 
 /// The source of a bind mount.
 pub enum Origin {
@@ -53,11 +53,13 @@ struct Secret {
 /// The inputs from which mounts are prepared.
 pub struct Inputs<'a> {
     pub store: &'a ImageStore,
-    pub context: &'a BuildContext,
+    pub context: &'a dyn BuildContext,
     /// By name.
     pub secrets: &'a BTreeMap<String, Vec<u8>>,
     /// Lines that precede the host's in `/etc/hosts`.
     pub extra_hosts: &'a str,
+    /// The directory with the `hosts` and `resolv.conf` of steps.
+    pub etc: &'a Path,
     /// The directory of cache mounts.
     pub caches: &'a Path,
     /// The step's temporary directory.
@@ -107,8 +109,9 @@ impl PreparedMounts {
 
     /// Mounts a copy of a host file, because some programs write to it.
     fn bind_host_file(&mut self, inputs: &Inputs<'_>, path: &str) -> Result<()> {
-        let copy = inputs.scratch.path().join(path.rsplit('/').next().unwrap_or_default());
-        let Ok(content) = fs::read(path) else { return Ok(()) };
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let copy = inputs.scratch.path().join(name);
+        let Ok(content) = fs::read(inputs.etc.join(name)) else { return Ok(()) };
         let extra = if path == "/etc/hosts" { inputs.extra_hosts } else { "" };
         write(&copy, &[extra.as_bytes(), &content].concat(), 0o644, (0, 0)).map_err(Error::io("write", &copy))?;
         self.bind(copy, path, false, EntryKind::File);
@@ -197,7 +200,7 @@ impl PreparedMounts {
     /// Mounts a copy of the context's unignored files, so that the context cannot be modified.
     fn bind_context(
         &mut self,
-        context: &BuildContext,
+        context: &dyn BuildContext,
         sources: &[Source],
         scratch_dir: PathBuf,
         target: &str,
@@ -205,7 +208,8 @@ impl PreparedMounts {
     ) -> Result<()> {
         fs::create_dir(&scratch_dir).map_err(Error::io("make", &scratch_dir))?;
         let root = OwnedFd::from(File::open(&scratch_dir).map_err(Error::io("open", &scratch_dir))?);
-        place(&context.tree(), sources, &CopyTarget { root: &root, path: "/", owner: Some((0, 0)), mode: None })?;
+        context.fetch(sources)?;
+        place(context, sources, &CopyTarget { root: &root, path: "/", owner: Some((0, 0)), mode: None })?;
         match sources {
             [file] if !file.is_directory => self.bind(scratch_dir.join(&file.name), target, read_only, EntryKind::File),
             _ => self.bind(scratch_dir, target, read_only, EntryKind::Dir),

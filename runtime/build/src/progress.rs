@@ -1,5 +1,10 @@
 //! Build progress events and their receiver.
 
+use skiff_context::messages::Event;
+
+/// Maximum number of characters of an instruction to display.
+const INSTRUCTION_CHARS_MAX: usize = 160;
+
 /// A progress event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BuildEvent<'a> {
@@ -19,6 +24,23 @@ pub enum BuildEvent<'a> {
     Done { ms: u128 },
     /// A likely mistake.
     Warning(String),
+}
+
+impl BuildEvent<'_> {
+    /// The event as a client shows it. A pull has a progress bar instead.
+    pub fn into_event(self) -> Option<Event> {
+        Some(match self {
+            BuildEvent::Step { stage, number, of, text } => {
+                let text = text.chars().take(INSTRUCTION_CHARS_MAX).collect();
+                Event::Step { stage: stage.map(str::to_owned), number, of, text }
+            }
+            BuildEvent::Pulling { .. } | BuildEvent::PullProgress(_) | BuildEvent::PullEnded => return None,
+            BuildEvent::Cached => Event::Cached,
+            BuildEvent::Output(line) => Event::Output(String::from_utf8_lossy(line).into_owned()),
+            BuildEvent::Done { ms } => Event::Done { ms: ms as u64 },
+            BuildEvent::Warning(text) => Event::Warning(text),
+        })
+    }
 }
 
 /// A receiver of progress events.

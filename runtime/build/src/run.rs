@@ -1,7 +1,10 @@
 //! Executes a `RUN` step in a container on the stage's layers. Its writes become the next layer.
 
+use crate::builder::Builder;
+use crate::copy::resolve_owner;
 use crate::error::{Error, Result};
 use crate::layer;
+use crate::limits::{MEMORY_ADVICE, OOM_SCORE};
 use crate::prepare::{PreparedMounts, SCRIPT};
 use crate::progress::{BuildEvent, Progress};
 use crate::state::RunStep;
@@ -10,8 +13,8 @@ use nix::sys::stat::{UtimensatFlags, fstat, utimensat};
 use nix::sys::time::TimeSpec;
 use skiff_runtime::image::{LayerRecord, ScratchDir};
 use skiff_runtime::{
-    ContainerSpec, ContainerState, EntryKind, ImageStore, Pod, PodGuard, PodSpec, Runtime, Security, create_in_root,
-    fd_path, open_in_root,
+    ContainerSpec, ContainerState, EntryKind, ImageStore, Pod, PodGuard, PodSpec, Security, create_in_root, fd_path,
+    open_in_root,
 };
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
@@ -28,14 +31,15 @@ const CONTAINER: &str = "step";
 /// # Errors
 /// Fails if the program cannot start or exits unsuccessfully; the error includes the exit code.
 pub async fn run(
-    runtime: &Runtime,
+    builder: &Builder,
     step: &RunStep,
     prepared: &PreparedMounts,
     base_layers: &[LayerRecord],
     source_date_epoch: Option<i64>,
     progress: &dyn Progress,
 ) -> Result<Option<LayerRecord>> {
-    let store = runtime.images();
+    let security = block_in_place(|| security(builder, &step.user, base_layers))?;
+    let store = builder.images();
     let scratch = store.scratch()?;
     // Mount points are created in an intermediate layer, so that they are not part of the step's diff.
     let mount_point_layer = create_mount_point_layer(store, &scratch, &store.names(base_layers), &prepared.points)?;
@@ -50,9 +54,10 @@ pub async fn run(
         shm_bytes: step.shm_bytes,
         ..PodSpec::default()
     };
-    let pod = runtime.create_pod(pod).await?;
+    let pod = builder.runtime().create_pod(pod).await?;
 
-    let outcome = run_in_pod(&pod, step, prepared, layers, progress).await;
+    let container = container_spec(step, prepared, layers, security);
+    let outcome = run_in_pod(&pod, container, prepared, progress).await;
     let layer = match outcome.and_then(|(state, guard)| check_exit(&state).map(|()| guard)) {
         Ok(_guard) => {
             block_in_place(|| layer::commit(store, &pod.upper_dir(CONTAINER), base_layers, source_date_epoch))
@@ -68,22 +73,49 @@ pub async fn run(
 
 async fn run_in_pod(
     pod: &Pod,
-    step: &RunStep,
+    container: ContainerSpec,
     prepared: &PreparedMounts,
-    layers: Vec<String>,
     progress: &dyn Progress,
 ) -> Result<(ContainerState, PodGuard)> {
     // The guard kills the step if this process exits for any reason.
     let guard = pod.hold().await?;
     prepared.write_secrets(pod)?;
-    let mut attached = pod.start_attached(container_spec(step, prepared, layers)).await?;
+    let mut attached = pod.start_attached(container).await?;
     let stdout = attached.io.stdout.take();
     let stderr = attached.io.stderr.take();
     tokio::join!(report_output(stdout, progress), report_output(stderr, progress));
     Ok((pod.wait_exit(CONTAINER).await?, guard))
 }
 
-fn container_spec(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>) -> ContainerSpec {
+/// A step has the privileges of the build's pod, or else a container's default ones.
+fn security(builder: &Builder, user: &str, base_layers: &[LayerRecord]) -> Result<Security> {
+    let sandbox = builder.sandbox.as_ref();
+    let mut security = Security {
+        user: user.to_owned(),
+        // A user with an explicit group has no supplementary groups (Dockerfile reference, "USER").
+        strict_groups: user.contains(':'),
+        seccomp_unconfined: false,
+        ..sandbox.map(|sandbox| sandbox.security.clone()).unwrap_or_default()
+    };
+
+    if security.uid.is_none() && sandbox.is_some_and(|sandbox| sandbox.forbids_root) {
+        let store = builder.images();
+        let name = user.split(':').next().filter(|name| !name.is_empty()).unwrap_or("0");
+        let (uid, _) = store.with_mounted(&store.names(base_layers), None, |root| resolve_owner(root, name))??;
+        // The kernel takes the highest number as "keep the user".
+        if uid == 0 || uid == u32::MAX {
+            return Err(Error::new(
+                "the pods of this namespace may not run as root; put a USER before this step, or build in a \
+                 namespace whose Pod Security level is baseline",
+            ));
+        }
+        // The step's mounts could replace the file that has the name.
+        security.uid = Some(uid);
+    }
+    Ok(security)
+}
+
+fn container_spec(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>, security: Security) -> ContainerSpec {
     let mut args = step.args.clone();
     args.extend(step.script.as_ref().map(|_| SCRIPT.to_owned()));
     ContainerSpec {
@@ -94,8 +126,8 @@ fn container_spec(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>
         env: [&step.env[..], &step.proxies, &prepared.env].concat(),
         cwd: step.cwd.clone(),
         mounts: prepared.mounts.clone(),
-        // A user with an explicit group has no supplementary groups (Dockerfile reference, "USER").
-        security: Security { strict_groups: step.user.contains(':'), user: step.user.clone(), ..Security::default() },
+        security,
+        oom_score_adj: OOM_SCORE,
         ..ContainerSpec::default()
     }
 }
@@ -103,7 +135,7 @@ fn container_spec(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>
 fn check_exit(state: &ContainerState) -> Result<()> {
     let code = state.exit_code;
     let message = match (state.oom_killed, state.signal) {
-        (true, _) => "the command was killed because it ran out of memory".to_owned(),
+        (true, _) => format!("the command was killed because it ran out of memory; {MEMORY_ADVICE}"),
         (false, 0) if code == 0 => return Ok(()),
         (false, 0) => format!("the command ended with exit code {code}"),
         (false, signal) => format!("the command was ended by signal {signal}, exit code {code}"),

@@ -8,6 +8,7 @@
 
 pub mod handover;
 mod layout;
+mod spare;
 
 use self::layout::{LEAF, Layout, V2_CONTROLLERS};
 use crate::error::{Context, Error, Result, on};

@@ -442,9 +442,14 @@ impl Pod {
         runtime.classes.set_cpu_shares(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
     }
 
-    fn apparmor_profile(&self, id: &str) -> Option<String> {
+    /// The specification with which a container was started.
+    pub fn container_spec(&self, id: &str) -> Option<ContainerSpec> {
         self.container(id)?;
-        read_json::<ContainerSpec>(&self.container_dir(id).join(SPEC_FILE))?.security.apparmor_profile
+        read_json(&self.container_dir(id).join(SPEC_FILE))
+    }
+
+    fn apparmor_profile(&self, id: &str) -> Option<String> {
+        self.container_spec(id)?.security.apparmor_profile
     }
 
     /// The confining AppArmor profile that a running container has lost, because another program unloaded it.

@@ -49,12 +49,23 @@ struct StoredPod {
 impl Runtime {
     /// Opens the directories (created if missing) and the cgroup. Needs root.
     pub fn open(config: RuntimeConfig) -> Result<Runtime> {
+        let cgroup = Cgroup::parent(&config.cgroup_parent)?;
+        Runtime::open_with(config, cgroup)
+    }
+
+    /// Like [`Runtime::open`], with a new cgroup in place of the configured one.
+    pub fn open_in(config: RuntimeConfig, cgroup: Cgroup) -> Result<Runtime> {
+        cgroup.create()?;
+        cgroup.enable_controllers()?;
+        Runtime::open_with(config, cgroup)
+    }
+
+    fn open_with(config: RuntimeConfig, cgroup: Cgroup) -> Result<Runtime> {
         let pods = config.state_dir.join("pods");
         for dir in [&config.state_dir, &pods] {
             private::dir(dir).context(on("make", dir))?;
         }
 
-        let cgroup = Cgroup::parent(&config.cgroup_parent)?;
         let record = config.state_dir.join(CGROUP_FILE);
         // Earlier cgroups stay listed, so that the sweep removes them if the owner restarts elsewhere in the hierarchy.
         let mut cgroups: Vec<Cgroup> = read_json(&record).unwrap_or_default();
@@ -82,6 +93,15 @@ impl Runtime {
     /// Allocatable huge pages as (page size, bytes), read when the runtime was opened. Empty without cgroup v2.
     pub fn huge_pages(&self) -> &[(u64, u64)] {
         &self.inner.huge_pages
+    }
+
+    /// The parent of its pods' and helpers' cgroups.
+    pub fn cgroup(&self) -> &Cgroup {
+        &self.inner.cgroup
+    }
+
+    pub fn state_dir(&self) -> &Path {
+        &self.inner.config.state_dir
     }
 
     /// Whether it uses cgroup v2.

@@ -175,7 +175,24 @@ pub fn become_program(
         nix::sys::prctl::set_dumpable(false).map_err(|error| format!("hide the process from its hooks: {error}"))?;
         hooks.confined(&env, profile).run(HookStage::StartContainer, Some(std::process::id() as i32))?;
     }
+    if spec.is_idle && is_first_process {
+        return idle(channel).map_err(|error| format!("wait for a signal: {error}"));
+    }
     execute(&program.args, &env, profile)
+}
+
+/// Takes the place of `exec`, which would also close the channel.
+fn idle(channel: &OwnedFd) -> nix::Result<Infallible> {
+    // The process still has the helper's memory, and a user change has reset the flag.
+    nix::sys::prctl::set_dumpable(false)?;
+    let signals = SigSet::from(Signal::SIGTERM);
+    signals.thread_block()?;
+
+    // SAFETY: the process exits without using or dropping the channel, and without the parent's exit handlers.
+    unsafe {
+        libc::close(channel.as_raw_fd());
+        libc::_exit(signals.wait().is_err().into())
+    }
 }
 
 /// This process still has the host's privileges, so the path must not follow the links in `/proc` to other processes'

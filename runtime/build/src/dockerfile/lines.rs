@@ -4,6 +4,7 @@
 
 use super::words::{split, unquoted};
 use crate::error::{Error, Result, SourceLine};
+use skiff_context::text::decode;
 
 /// Maximum Dockerfile size. Larger data belongs in a context file.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
@@ -69,18 +70,6 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
     }
 
     Ok(Lines { escape: reader.escape, lines })
-}
-
-/// Decodes a Dockerfile or an ignore file, and returns whether bytes of another encoding were replaced with U+FFFD.
-/// The caller tolerates those in comments.
-pub fn decode(file: &str, bytes: &[u8]) -> Result<(String, bool)> {
-    let (text, has_invalid_bytes) = match skiff_base::text::decode(bytes) {
-        Ok(text) => (text, false),
-        Err(error) if bytes.contains(&0) => return Err(Error::new(format!("{file}: {error}"))),
-        Err(_) => (String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned(), true),
-    };
-    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
-    Ok((text, has_invalid_bytes))
 }
 
 struct Reader<'a> {

@@ -12,7 +12,7 @@ mod lines;
 mod words;
 
 pub use instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run};
-pub use lines::{HereDocument, decode};
+pub use lines::HereDocument;
 pub use words::split;
 
 use crate::error::{Result, SourceLine};

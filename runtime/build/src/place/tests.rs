@@ -1,9 +1,10 @@
 //! Tests of copying files into an image that contains symlinks. They need root to change owners.
 
 use super::*;
-use crate::digests::DigestCache;
-use crate::ignore::DockerIgnore;
-use crate::tree::Filter;
+use crate::root::KernelRoot;
+use skiff_context::digests::DigestCache;
+use skiff_context::ignore::DockerIgnore;
+use skiff_context::tree::{Filter, SourceTree};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 
@@ -30,7 +31,7 @@ fn copies_files_into_image() {
     let root = open(&from);
     let into = open(&image);
     let ignore = DockerIgnore::default();
-    let tree = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) };
+    let tree = SourceTree { root: &KernelRoot(&root), ignore: &ignore, digests: Some(&DigestCache::default()) };
     let mode = Mode::read("go-rwx").unwrap();
     let copy = |source: &str, path: &str| {
         let sources = tree.find(source, &Filter::default()).unwrap();

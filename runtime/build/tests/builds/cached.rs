@@ -2,7 +2,7 @@
 
 use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
-use skiff_build::{BuildOptions, Builder, Keep};
+use skiff_build::{BuildOptions, Builder, Keep, Settings};
 
 pub const TESTS: &[Test] = &[
     ("cached::rebuilds_only_changed_steps", rebuilds_only_changed_steps),
@@ -43,7 +43,8 @@ fn rebuilds_only_changed_steps() -> Result<(), Failed> {
         // After reverting the file, every step is cached.
         fixture.file("late", "1")?;
         equal(cache_misses(&fixture.build(&file).await?.steps), vec![])?;
-        let everything = BuildOptions { no_cache: true, ..fixture.options(&file)? };
+        let everything =
+            BuildOptions { settings: Settings { no_cache: true, ..Settings::default() }, ..fixture.options(&file)? };
         equal(cache_misses(&build_in(&fixture.builder, &everything).await.steps).len(), 8)
     })
 }
@@ -52,7 +53,10 @@ fn arguments_count_where_they_are_used() -> Result<(), Failed> {
     with_fixture(async |fixture| {
         let file = format!("{BASE}RUN echo before\nARG V=1\nRUN echo after $V\n");
         let with = |name: &str, value: &str| -> Result<BuildOptions, Failed> {
-            Ok(BuildOptions { arguments: [(name.to_owned(), value.to_owned())].into(), ..fixture.options(&file)? })
+            Ok(BuildOptions {
+                settings: Settings { arguments: [(name.to_owned(), value.to_owned())].into(), ..Settings::default() },
+                ..fixture.options(&file)?
+            })
         };
         build_in(&fixture.builder, &with("V", "1")?).await.result?;
         let other = build_in(&fixture.builder, &with("V", "2")?).await;

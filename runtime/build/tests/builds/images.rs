@@ -2,7 +2,7 @@
 
 use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
-use skiff_build::{BuildOptions, Builder};
+use skiff_build::{BuildOptions, Builder, Settings};
 
 pub const TESTS: &[Test] = &[
     ("images::built_and_run", built_and_run),
@@ -92,7 +92,10 @@ fn builds_are_reproducible() -> Result<(), Failed> {
     with_fixture(async |fixture| {
         fixture.file("a", "a")?;
         let file = format!("{BASE}COPY a /x/\nRUN echo b > /x/b && mkdir -p /y/z\nWORKDIR /w\nENV A=1\n");
-        let options = BuildOptions { source_date_epoch: Some(1_700_000_000), ..fixture.options(&file)? };
+        let options = BuildOptions {
+            settings: Settings { source_date_epoch: Some(1_700_000_000), ..Settings::default() },
+            ..fixture.options(&file)?
+        };
         let one = build_in(&fixture.builder, &options).await.result?;
         let other = Builder::open(&fixture.dir.join("elsewhere"), &[])?;
         let again = build_in(&other, &options).await.result?;
@@ -169,7 +172,10 @@ fn builds_metadata_only_image() -> Result<(), Failed> {
 fn for_another_platform() -> Result<(), Failed> {
     with_fixture(async |fixture| {
         let foreign = async |file: &str| {
-            let options = BuildOptions { platform: Some("linux/s390x".into()), ..fixture.options(file)? };
+            let options = BuildOptions {
+                settings: Settings { platform: Some("linux/s390x".into()), ..Settings::default() },
+                ..fixture.options(file)?
+            };
             Ok::<_, Failed>(build_in(&fixture.builder, &options).await.result)
         };
         let (own, store) = (fixture.build(BASE).await?.result?, fixture.builder.images());

@@ -2,7 +2,7 @@
 
 use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
-use skiff_build::{BuildOptions, Builder};
+use skiff_build::{BuildOptions, Builder, Settings};
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
@@ -72,7 +72,10 @@ fn mounts_leave_no_trace() -> Result<(), Failed> {
         let file = format!("{BASE}FROM base\n{step}\nRUN ls -A /run /cache /ctx 2>&1 | head -1\n");
         let options = |again: bool| -> Result<BuildOptions, Failed> {
             let secrets = [("key".to_owned(), b"secret".to_vec())].into();
-            Ok(BuildOptions { secrets, no_cache: again, ..fixture.options(&file)? })
+            Ok(BuildOptions {
+                settings: Settings { secrets, no_cache: again, ..Settings::default() },
+                ..fixture.options(&file)?
+            })
         };
         let one = build_in(&fixture.builder, &options(false)?).await;
         one.result?;

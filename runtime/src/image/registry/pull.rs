@@ -31,6 +31,14 @@ impl ImageStore {
         self.sources().hosts.dir = Some(dir);
     }
 
+    /// Opens another store, which pulls with this one's registry settings and leaves as much disk space free.
+    pub fn open_with_same_registries(&self, dir: &Path) -> Result<ImageStore> {
+        let other = ImageStore::open(dir, &[])?;
+        *other.sources() = Sources { peers: None, ..self.sources().clone() };
+        other.reserve_default_space();
+        Ok(other)
+    }
+
     /// Trusts the CA certificates in a PEM file for one registry (`host` or `host:port`).
     ///
     /// # Errors

@@ -25,7 +25,7 @@ impl Files {
 
     /// `name: entry entry` for each source.
     fn find(&self, ignore: &str, text: &str, filter: &Filter<'_>) -> std::result::Result<Vec<String>, String> {
-        let root = File::open(self.0.path().join("context")).unwrap().into();
+        let root = crate::root::PlainRoot(self.0.path().join("context"));
         let ignore = DockerIgnore::read("i", ignore).unwrap();
         let found = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) }
             .find(text, filter)

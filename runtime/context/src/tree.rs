@@ -6,21 +6,24 @@ use crate::digests::DigestCache;
 use crate::error::{Error, Result, sanitize};
 use crate::ignore::DockerIgnore;
 use crate::pattern::{PathPattern, is_pattern};
-use nix::fcntl::OFlag;
+use crate::root::Root;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use skiff_runtime::{clean, fd_path, open_in_root};
+use skiff_base::path::clean;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+/// `S_IFMT`, whose type differs between systems.
+const FILE_TYPE_BITS: u32 = 0o170_000;
+
 /// A directory tree to copy from.
 pub struct SourceTree<'a> {
     /// Its root directory.
-    pub root: &'a OwnedFd,
+    pub root: &'a dyn Root,
     /// The paths to ignore.
     pub ignore: &'a DockerIgnore,
     /// Set for a mutable tree, whose files are hashed on selection and verified when copied.
@@ -78,7 +81,32 @@ pub struct Filter<'a> {
     pub parents: bool,
 }
 
+/// The sources of one instruction.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// Paths and patterns.
+    pub sources: Vec<String>,
+    /// `--exclude`.
+    pub exclude: Vec<String>,
+    /// `--parents`.
+    pub parents: bool,
+}
+
 impl SourceTree<'_> {
+    /// Resolves all sources of an instruction.
+    pub fn select(&self, query: &Query) -> Result<Vec<Source>> {
+        let mut exclude = DockerIgnore::default();
+        query.exclude.iter().try_for_each(|pattern| exclude.add(pattern)).map_err(Error::new)?;
+        let filter = Filter { exclude: Some(&exclude), parents: query.parents };
+
+        let mut selected = Vec::new();
+        for source in &query.sources {
+            selected.extend(self.find(source, &filter)?);
+        }
+        Ok(selected)
+    }
+
     /// Resolves a path or glob to sources, in name order.
     ///
     /// # Errors
@@ -102,7 +130,7 @@ impl SourceTree<'_> {
     fn source(&self, path: &Path, base: &Path, filter: &Filter<'_>) -> Result<Option<Source>> {
         let name = path.file_name().unwrap_or_default().to_owned();
         let resolved = self.resolve(path)?;
-        let metadata = self.metadata(&resolved).map_err(Error::io("read", path))?;
+        let metadata = self.root.metadata(&resolved).map_err(Error::io("read", path))?;
 
         let parent = path.strip_prefix(base).ok().and_then(Path::parent).unwrap_or(Path::new(""));
         let is_directory = metadata.is_dir();
@@ -125,24 +153,16 @@ impl SourceTree<'_> {
     /// Resolves symlinks in `path`. An ignored file counts as missing under any name.
     fn resolve(&self, path: &Path) -> Result<PathBuf> {
         let not_found = |suffix: &str| Error::new(format!("there is no {}{suffix}", sanitize(&path.to_string_lossy())));
-        let open = open_in_root(self.root.as_raw_fd(), path, OFlag::O_PATH);
-        let fd = open.map_err(|error| match error.kind() {
+        let real = self.root.resolve(path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => not_found(" to copy"),
             _ => Error::io("read", path)(error),
         })?;
 
-        let host_path = |fd: &OwnedFd| fs::read_link(fd_path(fd)).map_err(Error::io("read", path));
-        let real = host_path(&fd)?.strip_prefix(host_path(self.root)?).map_err(|_| not_found(" any more"))?.to_owned();
-
-        let is_directory = fs::metadata(fd_path(&fd)).is_ok_and(|metadata| metadata.is_dir());
+        let is_directory = self.root.metadata(&real).is_ok_and(|metadata| metadata.is_dir());
         if self.ignore.ignores(&real) && !(is_directory && self.ignore.has_exceptions()) {
             return Err(not_found(": .dockerignore leaves it out"));
         }
         Ok(real)
-    }
-
-    fn metadata(&self, path: &Path) -> io::Result<fs::Metadata> {
-        fs::metadata(fd_path(&open_in_root(self.root.as_raw_fd(), path, OFlag::O_PATH)?))
     }
 
     /// Lists everything under a directory that is not ignored.
@@ -176,15 +196,7 @@ impl SourceTree<'_> {
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<(OsString, fs::Metadata)>> {
-        let read = || -> io::Result<Vec<_>> {
-            let fd = open_in_root(self.root.as_raw_fd(), dir, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
-            let entries = fs::read_dir(fd_path(&fd))?.map(|entry| {
-                let entry = entry?;
-                Ok((entry.file_name(), entry.metadata()?))
-            });
-            entries.collect()
-        };
-        read().map_err(Error::io("list", dir))
+        self.root.list(dir).map_err(Error::io("list", dir))
     }
 
     /// Builds an entry. Sockets are skipped, because archives cannot hold them.
@@ -197,15 +209,11 @@ impl SourceTree<'_> {
                 |digests: &DigestCache| digests.get(metadata).map_or_else(|| self.digest(digests, &path), Ok);
             Kind::File(self.digests.map(digest_of).transpose()?)
         } else if kind.is_symlink() {
-            let parent = path.parent().unwrap_or(Path::new(""));
-            let parent =
-                open_in_root(self.root.as_raw_fd(), parent, OFlag::O_PATH).map_err(Error::io("read", &path))?;
-            let link = Path::new(&fd_path(&parent)).join(path.file_name().unwrap_or_default());
-            Kind::Link(fs::read_link(link).map_err(Error::io("read", &path))?)
+            Kind::Link(self.root.read_link(&path).map_err(Error::io("read", &path))?)
         } else if kind.is_socket() {
             return Ok(None);
         } else {
-            Kind::Node(metadata.mode() & libc::S_IFMT, metadata.rdev())
+            Kind::Node(metadata.mode() & FILE_TYPE_BITS, metadata.rdev())
         };
 
         let shared = (metadata.nlink() > 1 && metadata.is_file()).then(|| (metadata.dev(), metadata.ino()));
@@ -225,8 +233,7 @@ impl SourceTree<'_> {
     /// # Errors
     /// Fails if the file is missing or no longer regular.
     pub fn open(&self, path: &Path) -> io::Result<File> {
-        let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-        let file = File::from(open_in_root(self.root.as_raw_fd(), path, flags)?);
+        let file = self.root.open(path)?;
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no longer a regular file"));
         }
@@ -258,7 +265,7 @@ impl SourceTree<'_> {
         let mut matched = Vec::new();
         let mut pending = vec![literal_prefix];
         while let Some(dir) = pending.pop() {
-            let children = match self.metadata(&dir) {
+            let children = match self.root.metadata(&dir) {
                 Ok(metadata) if metadata.is_dir() => self.list(&dir)?,
                 // A pattern may match nothing.
                 _ => continue,
