@@ -26,6 +26,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod admin;
+mod builds;
 mod context;
 pub mod dataplane;
 pub mod diagnostics;

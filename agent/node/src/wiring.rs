@@ -116,6 +116,7 @@ fn spawn_pod_tasks(
     let Agent { options, link, .. } = agent;
     let reports = Arc::new(Mutex::new(reports));
     let admin = admin::routes(&options.data_dir, pods, agent.dataplane.clone(), link.clone(), agent.storage.clone());
+    let admin = admin.merge(crate::builds::routes(agent, pods.build_pods()));
     let admin = admin.merge(crate::pods::image_copies::routes(agent));
     let api = tasks.with(kubelet_api(agent, pods, settings));
 

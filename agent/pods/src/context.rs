@@ -1,5 +1,6 @@
 //! Configuration, dependencies and state shared by all pods of a node.
 
+use crate::build_caches::BuildCaches;
 use crate::desired::DesiredState;
 use crate::events::PodEvent;
 use crate::events::{EventRecorder, Occurrence};
@@ -124,6 +125,7 @@ pub struct Context {
     pub failures: Mutex<FailureLimiter>,
     /// Wakes the task that protects the images of kept layers.
     pub kept_layers_evicted: tokio::sync::Notify,
+    pub build_caches: Arc<BuildCaches>,
 }
 
 impl Context {

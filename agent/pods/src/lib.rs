@@ -18,11 +18,13 @@
 //! | Modules | Contents |
 //! |---|---|
 //! | `manager`, `actor` | One task for each pod |
+//! | `build_pods` | The running pod of a build, for the builder |
 //! | `steps` | The actions of that task: preparing a pod, pulling images, and starting and killing containers |
 //! | `eviction` | Frees memory and disk space, and stops pods at a shutdown |
 //! | `data` | What outlives a pod: local volumes, Compose folders, their moves and restores, and the trash |
 //! | `context` | The configuration and the services that all tasks share |
 //! | `kept_logs`, `streams`, `storage`, `probes` | Logs, exec, a pod's files, and health checks |
+//! | `build_caches` | The build cache of each namespace |
 //! | `pressure`, `life` | Decisions: the node's conditions, and a pod's next step and status |
 //! | `spec`, `volumes` | The translation of a pod object to runtime specs |
 //!
@@ -50,6 +52,8 @@
 mod actor;
 #[cfg(test)]
 mod bounded_memory;
+mod build_caches;
+mod build_pods;
 mod catch_panic;
 mod context;
 mod data;
@@ -75,6 +79,8 @@ mod streams;
 mod traits;
 pub mod volumes;
 
+pub use build_caches::{BuildCache, BuildCaches};
+pub use build_pods::{BuildPod, BuildPods};
 pub use context::{PodsConfig, PodsDeps};
 pub use data::folders::{FolderError, LocalFolders, SINGLE_FILE, has_data as folder_has_data};
 pub use data::layer_moves::LayerMoves;

@@ -4,6 +4,8 @@
 //! stopped for being absent until the desired state is synced.
 
 use crate::actor::{PodActor, PodInput};
+use crate::build_caches::BuildCaches;
+use crate::build_pods::BuildPods;
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
 use crate::data::layer_moves::LayerMoves;
@@ -67,6 +69,7 @@ impl PodManager {
         tokio::task::spawn_blocking(move || volumes.record_existing().inspect_err(|error| tracing::error!("{error}")));
 
         let ctx = Arc::new(Context {
+            build_caches: Arc::new(BuildCaches::new(config.root_dir.with_file_name("builds"))),
             config,
             deps,
             desired,
@@ -107,6 +110,7 @@ impl PodManager {
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
         tasks.spawn("kept-layers", crate::data::kept_layers::run);
         tasks.with(ctx.config.kept_logs.clone()).spawn("kept-logs", kept_logs::store::run);
+        tasks.with(ctx.build_caches.clone()).spawn("build-caches", crate::eviction::namespace_caches::run);
         tasks.spawn("volume-trash", trash::run);
         tasks.spawn("volume-restore-expiry", crate::data::restores::run);
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
@@ -116,6 +120,10 @@ impl PodManager {
         let layer_moves = Arc::new(LayerMoves::new(ctx.clone()));
         tasks.with(layer_moves.clone()).spawn("abandoned-layers", LayerMoves::expire);
         Ok(PodManager { ctx, directory, moves, layer_moves, _tasks: tasks })
+    }
+
+    pub fn build_pods(&self) -> BuildPods {
+        BuildPods { ctx: self.ctx.clone(), directory: self.directory.clone() }
     }
 
     pub fn layer_moves(&self) -> Arc<LayerMoves> {

@@ -38,6 +38,7 @@ mod acme;
 mod admin;
 mod alerts;
 pub mod backup;
+mod builds;
 mod config;
 mod credentials;
 mod encryption;

@@ -18,6 +18,7 @@
 pub mod addresses;
 pub mod alerts;
 pub mod backup;
+pub mod builds;
 pub mod ca;
 pub mod checkup;
 pub mod debug;

@@ -24,14 +24,18 @@ pub async fn prune(config: &PodsConfig, full_dir: &Path, amount: Amount) {
     let shares_disk = |dir: &&Path| device(dir).is_some_and(|found| Some(found) == device(full_dir));
     let Some(dir) = config.build_dir.as_deref().filter(shares_disk) else { return };
 
-    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
-    command.args(["builder", "prune", "--data-dir"]).arg(dir).args((amount == Amount::Excess).then_some("--excess"));
-    let finished = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
-
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match finished.map_err(std::io::Error::other).flatten() {
-        Ok(output) if output.status.success() => tracing::info!("low disk space: {}", text(&output.stdout)),
-        Ok(output) => tracing::warn!("low disk space: cannot prune the build cache: {}", text(&output.stderr)),
+    match run_prune(dir, amount).await {
+        Ok(summary) => tracing::info!("low disk space: {summary}"),
         Err(error) => tracing::warn!("low disk space: cannot prune the build cache: {error}"),
     }
+}
+
+/// Returns the command's summary.
+pub async fn run_prune(dir: &Path, amount: Amount) -> std::io::Result<String> {
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
+    command.args(["builder", "prune", "--data-dir"]).arg(dir).args((amount == Amount::Excess).then_some("--excess"));
+    let output = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await??;
+
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(std::io::Error::other(text(&output.stderr))) }
 }

@@ -17,6 +17,7 @@ mod build_cache;
 pub mod gc;
 pub mod limit_events;
 pub mod monitor;
+pub mod namespace_caches;
 pub mod ranking;
 pub mod shutdown;
 pub mod unowned;

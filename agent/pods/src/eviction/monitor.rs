@@ -132,6 +132,9 @@ impl PressureMonitor {
 
         self.next_build_prune_ms = now + BUILD_PRUNE_RETRY_MS;
         build_cache::prune(config, &config.root_dir, Amount::All).await;
+        if let Err(error) = super::namespace_caches::clear(&self.ctx.build_caches).await {
+            tracing::warn!("low disk space: cannot remove the namespaces' build caches: {error}");
+        }
         true
     }
 

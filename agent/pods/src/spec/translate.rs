@@ -8,6 +8,7 @@ use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 use crate::volumes::mount_options;
 use crate::volumes::{ResolvedVolume, VolumeContent};
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
+use skiff_routes::builds::IDLE_IMAGE;
 use skiff_runtime::spec::merge_env;
 use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 use std::collections::BTreeMap;
@@ -157,6 +158,7 @@ impl ContainerInputs<'_> {
             id: container_id(&container.name, self.attempt),
             name: container.name.clone(),
             image: self.image.id.clone(),
+            is_idle: container.image.as_deref() == Some(IDLE_IMAGE),
             layers: Vec::new(),
             args: argv,
             env,

@@ -3,8 +3,9 @@
 use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use skiff_routes::builds::IDLE_IMAGE;
 use skiff_runtime::image::{Credentials, ImageName, PullProgress};
-use skiff_runtime::{ImageRecord, ImageStore};
+use skiff_runtime::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -94,6 +95,19 @@ impl RegistryImages {
 
 fn credentials(pull_configs: &[Vec<u8>], name: &ImageName) -> Vec<Credentials> {
     pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, name)).collect()
+}
+
+/// Provides the empty image of a build's pod.
+pub async fn idle(store: ImageStore) -> Result<EnsuredImage, ImageError> {
+    let provide = move || -> skiff_runtime::Result<EnsuredImage> {
+        let config = ImageConfig { user: "65534".into(), cmd: vec!["idle".into()], ..ImageConfig::default() };
+        let build = || ImageBuilder::new().config(config).build(&store, IDLE_IMAGE);
+        Ok(ensured(store.resolve(IDLE_IMAGE).map_or_else(build, Ok)?, &ImageName::parse(IDLE_IMAGE)?, true))
+    };
+
+    let failed = |why: String| ImageError::Pull { image: IDLE_IMAGE.into(), why };
+    let provided = tokio::task::spawn_blocking(provide).await.map_err(|error| failed(error.to_string()))?;
+    provided.map_err(|error| failed(error.to_string()))
 }
 
 fn ensured(record: ImageRecord, name: &ImageName, present: bool) -> EnsuredImage {

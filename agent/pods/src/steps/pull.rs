@@ -5,6 +5,7 @@ use crate::eviction::gc;
 use crate::traits::{EnsuredImage, ImageError, PullPolicy};
 use k8s_openapi::api::core::v1::Pod;
 use skiff_oci::destination::on_behalf_of;
+use skiff_routes::builds::IDLE_IMAGE;
 use skiff_runtime::image::PullProgress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,10 @@ pub struct ImagePull<'a> {
 impl ImagePull<'_> {
     /// Returns the image and the final progress.
     pub async fn run(&self) -> Result<(EnsuredImage, PullProgress), ImageError> {
+        if self.image == IDLE_IMAGE {
+            return Ok((super::images::idle(self.ctx.deps.runtime.images().clone()).await?, PullProgress::default()));
+        }
+
         let progress = watch::Sender::new(PullProgress::default());
         let filter =
             self.ctx.deps.images.destination_filter(self.pod.metadata.namespace.as_deref().unwrap_or_default());
@@ -86,6 +91,19 @@ impl ImagePull<'_> {
         };
         tokio::task::spawn_blocking(work).await.unwrap_or(false)
     }
+}
+
+pub fn configs(ctx: &Context, pod: &Pod) -> Vec<Vec<u8>> {
+    let desired = ctx.now();
+    let namespace = pod.metadata.namespace.clone().unwrap_or_default();
+    let names = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+    let secrets = names.filter_map(|reference| desired.secrets.get(&(namespace.clone(), reference.name.clone())));
+    secrets
+        .filter_map(|secret| {
+            let data = secret.data.as_ref()?;
+            data.get(".dockerconfigjson").or_else(|| data.get(".dockercfg")).map(|bytes| bytes.0.clone())
+        })
+        .collect()
 }
 
 /// The free space to reach before each retry: an estimate first, then the maximum. Empty if the image could not fit

@@ -192,7 +192,7 @@ impl ContainerStarter {
         }
 
         let pull_started_at = Instant::now();
-        let configs = self.pull_configs();
+        let configs = super::pull::configs(&self.ctx, &self.pod);
         let pull =
             ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
         let operation = format!("the pull of image {image:?}");
@@ -238,19 +238,6 @@ impl ContainerStarter {
             *image = self.image(container, image.clone(), policy).await?.id;
         }
         Ok(())
-    }
-
-    fn pull_configs(&self) -> Vec<Vec<u8>> {
-        let desired = self.ctx.now();
-        let namespace = self.pod.metadata.namespace.clone().unwrap_or_default();
-        let names = self.pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
-        let secrets = names.filter_map(|reference| desired.secrets.get(&(namespace.clone(), reference.name.clone())));
-        secrets
-            .filter_map(|secret| {
-                let data = secret.data.as_ref()?;
-                data.get(".dockerconfigjson").or_else(|| data.get(".dockercfg")).map(|bytes| bytes.0.clone())
-            })
-            .collect()
     }
 
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {

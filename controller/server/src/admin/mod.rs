@@ -6,7 +6,7 @@ mod members;
 use crate::credentials::token_keys;
 use crate::messaging::router::Router;
 use crate::{
-    ServerState, alerts, backup, encryption, health, images, logs, maintenance, settings, storage, timeline,
+    ServerState, alerts, backup, builds, encryption, health, images, logs, maintenance, settings, storage, timeline,
     virtual_ip, volumes,
 };
 use std::sync::Arc;
@@ -15,6 +15,7 @@ pub fn router(server: &Arc<ServerState>) -> Router {
     let mut router = Router::new(server.clone());
     alerts::routes(&mut router);
     backup::routes(&mut router);
+    builds::routes(&mut router);
     debug::routes(&mut router);
     encryption::admin::routes(&mut router);
     health::routes(&mut router);

@@ -160,6 +160,9 @@ const COMPOSE: &[Declaration] = &[
 const LABELS: &[Declaration] = &[
     label("skiff.dev/csi-controller", &["Pod"], &[Users],
         "In `kube-system`: Skiff calls the named [CSI driver](../tasks/storage.md#csi-drivers) there"),
+    label("skiff.dev/builder", &["Node"], &[Administrators],
+        "`true` or `false` [chooses the nodes that build images](../tasks/building.md#choose-the-build-nodes)"),
+    label("skiff.dev/build", &["Pod"], &[Users], "It belongs to a build, and the next build deletes it if it has ended"),
     label("compose.skiff.dev/project", ANY, &[Users], "Its Compose project"),
     label("compose.skiff.dev/service", ANY, &[Users], "Its Compose service"),
     label("compose.skiff.dev/part-of", ANY, &[Users], "The service of a `pre_start` step, or the job of a schedule"),
