@@ -1,7 +1,7 @@
 //! The definition and dispatch of the cluster commands, and the steps that both entry points share.
 
 use crate::commands::{
-    alerts, apply, backup, ca, cluster, compose, dashboard, delete, describe, diff, doctor, drain, drill, exec,
+    alerts, apply, backup, build, ca, cluster, compose, dashboard, delete, describe, diff, doctor, drain, drill, exec,
     explain, gateway, get, image, kubeconfig, log_level, logs, member, policy, port_forward, rebalance, reboot, scale,
     secrets_encrypt, status, storage, timeline, token, token_key, uncordon, upgrade, volume,
 };
@@ -24,6 +24,7 @@ pub enum Command {
     Dashboard(dashboard::DashboardArgs),
     Cluster(Box<cluster::Options>),
     Backup(backup::BackupArgs),
+    Build(Box<build::BuildArgs>),
     Compose(Box<compose::ComposeArgs>),
     /// Print this binary's version
     Version,
@@ -73,7 +74,7 @@ pub enum Command {
 impl Command {
     /// The number of worker threads that it needs.
     pub fn threads(&self) -> usize {
-        if matches!(self, Command::Backup(_) | Command::Dashboard(_)) { 2 } else { 1 }
+        if matches!(self, Command::Backup(_) | Command::Build(_) | Command::Dashboard(_)) { 2 } else { 1 }
     }
 
     /// `root` defines the binary's whole command line.
@@ -83,6 +84,7 @@ impl Command {
             Command::Dashboard(args) => Box::pin(dashboard::run(args)),
             Command::Cluster(options) => Box::pin(cluster::run(*options, machine)),
             Command::Backup(args) => Box::pin(backup::run(args, machine)),
+            Command::Build(args) => Box::pin(build::run(*args, machine)),
             Command::Compose(args) => Box::pin(compose::run(*args, machine)),
             Command::Version => {
                 outln!("skiff {}", skiff_base::version::version());

@@ -3,6 +3,7 @@
 use futures_util::future::LocalBoxFuture;
 use skiff_backup::DiskThreshold;
 use skiff_oci::Digest;
+use skiff_operations::builds::args::BuildArgs;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
@@ -10,6 +11,7 @@ use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use skiff_restore::data_dir::DataDirRestore;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 pub type Pending<'a, T> = LocalBoxFuture<'a, anyhow::Result<T>>;
 
@@ -34,6 +36,8 @@ pub trait Machine {
     fn name(&self) -> anyhow::Result<String>;
 
     fn can_build_images(&self) -> bool;
+
+    fn build_image(&self, args: BuildArgs) -> Pending<'static, ExitCode>;
 
     fn service_flags(&self) -> ServiceFlags;
 

@@ -6,6 +6,7 @@ use anyhow::{Context as _, anyhow};
 use clap::Subcommand as _;
 use skiff_backup::DiskThreshold;
 use skiff_oci::Digest;
+use skiff_operations::builds::args::BuildArgs;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
@@ -22,15 +23,10 @@ const ON_MACHINE: &str = "run it on the machine itself, over SSH";
 const CREATE_CLUSTER: &str = "run `skiff cluster create HOST` for a Linux server or virtual machine";
 
 /// The commands of the full binary, with what to do instead.
-pub const MACHINE_COMMANDS: [(&[&str], &str); 7] = [
+pub const MACHINE_COMMANDS: [(&[&str], &str); 6] = [
     (&["up", "demo"], CREATE_CLUSTER),
     (&["install", "server", "agent"], "run `skiff cluster create HOST` or `skiff cluster add HOST`"),
     (&["uninstall"], "run `skiff cluster remove HOST`"),
-    (
-        &["build"],
-        "build the image for the nodes' platform, as with `docker build --platform linux/amd64`, and pass the archive \
-         of `docker save` to `skiff image import`",
-    ),
     (&["container", "run", "ps", "stop", "rm"], "use `skiff compose` for containers in the cluster"),
     (&["down", "builder", "recover", "start-empty", "node-shutdown", "store"], ON_MACHINE),
     (&["bench", "check-objects", "demo-image", "load", "local-supervisor", "release-cgroup", "web"], ON_MACHINE),
@@ -76,6 +72,10 @@ impl Machine for Workstation {
 
     fn can_build_images(&self) -> bool {
         false
+    }
+
+    fn build_image(&self, _: BuildArgs) -> Pending<'static, ExitCode> {
+        Box::pin(ready(Err(needs_linux("a build on this machine", "add --push to build on a node"))))
     }
 
     fn service_flags(&self) -> ServiceFlags {

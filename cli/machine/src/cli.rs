@@ -1,8 +1,8 @@
 //! The definition and dispatch of the full binary's commands.
 
 use crate::commands::{
-    agent, bench, build, builder, check_objects, container, demo, down, install, load, recover, server, start_empty,
-    store, uninstall, up, web,
+    agent, bench, builder, check_objects, container, demo, down, install, load, recover, server, start_empty, store,
+    uninstall, up, web,
 };
 use crate::flags::service::{AgentArgs, ServerArgs};
 use crate::this_machine::ThisMachine;
@@ -29,7 +29,6 @@ enum Command {
     /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
     #[command(hide = true)]
     ReleaseCgroup,
-    Build(Box<build::BuildArgs>),
     Builder(builder::BuilderArgs),
     Container(container::ContainerArgs),
     #[command(flatten)]
@@ -87,7 +86,6 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::NodeShutdown(args) => skiff_node::pods::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
         Command::Builder(args) => return block_on(1, async { builder::run(args) }),
-        Command::Build(args) => return block_on(2, build::run(*args)),
         Command::Container(args) => return block_on(2, container::run(args)),
         Command::Short(verb) => return block_on(2, container::run(verb.into())),
         // This must run before any thread is spawned, because it creates namespaces.

@@ -16,6 +16,7 @@ pub mod demo_image;
 pub mod families;
 mod flags;
 mod installation;
+mod local_build;
 pub mod local_cluster;
 mod machine_name;
 mod missing_data;
@@ -45,6 +46,7 @@ pub fn main(version: &'static str) -> std::process::ExitCode {
     skiff_identity::install_crypto();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
+    skiff_build::worker::maybe_run();
 
     let restart = |code| process::restart_if_requested().context("restarting").map(|()| code);
     skiff_cluster::cli::report(cli::run().and_then(restart))

@@ -7,6 +7,7 @@ use crate::{machine_name, preflight, restore, status};
 use skiff_backup::DiskThreshold;
 use skiff_cluster::machine::{self, LocalStatus, Machine, Pending};
 use skiff_oci::Digest;
+use skiff_operations::builds::args::BuildArgs;
 use skiff_operations::doctor::bundle::LocalSources;
 use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
@@ -14,6 +15,7 @@ use skiff_operations::push::Destination;
 use skiff_operations::service::flags::ServiceFlags;
 use skiff_restore::data_dir::DataDirRestore;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 pub struct ThisMachine;
 
@@ -23,7 +25,11 @@ impl Machine for ThisMachine {
     }
 
     fn can_build_images(&self) -> bool {
-        true
+        crate::local_build::is_possible()
+    }
+
+    fn build_image(&self, args: BuildArgs) -> Pending<'static, ExitCode> {
+        Box::pin(crate::local_build::run(args))
     }
 
     fn service_flags(&self) -> ServiceFlags {

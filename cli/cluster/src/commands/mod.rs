@@ -3,6 +3,7 @@
 pub mod alerts;
 pub mod apply;
 pub mod backup;
+pub mod build;
 pub mod ca;
 pub mod cluster;
 pub mod compose;

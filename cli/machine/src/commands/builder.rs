@@ -1,10 +1,10 @@
 //! `skiff builder`: frees the disk space that builds take on this machine.
 
 use crate::containers::host::PINNED_IMAGES;
-use crate::flags::docker;
 use anyhow::ensure;
 use skiff_build::{Builder, Keep};
 use skiff_console::units::decimal_bytes;
+use skiff_operations::docker_flags;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -27,7 +27,7 @@ struct PruneArgs {
     #[arg(short, long)]
     all: bool,
     /// Keep the most recently used cache up to this size
-    #[arg(long, value_name = "SIZE", value_parser = docker::bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = docker_flags::bytes)]
     keep_storage: Option<u64>,
     /// Remove only what exceeds the default limits, as a build does
     #[arg(long, conflicts_with = "keep_storage")]

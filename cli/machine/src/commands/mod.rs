@@ -2,7 +2,6 @@
 
 pub(crate) mod agent;
 pub(crate) mod bench;
-pub(crate) mod build;
 pub(crate) mod builder;
 pub(crate) mod check_objects;
 pub(crate) mod container;

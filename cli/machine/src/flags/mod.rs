@@ -3,5 +3,4 @@
 pub mod access;
 pub mod backups;
 pub mod cluster_settings;
-pub mod docker;
 pub mod service;

@@ -1,17 +1,19 @@
-//! Builds a project's images with `skiff build`, or explains how to do that without it.
+//! Builds a project's images, on this machine or on a node.
 
 use super::catalog::{cluster_images, full_name, is_selected};
 use crate::cluster::objects::Objects;
 use crate::project::author;
 use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, ensure};
 use skiff_client::ConfigSource;
-use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_compose::{Build, Conversion, Project, Settings};
 use skiff_console::progress::ProgressArgs;
+use skiff_operations::builds::args::BuildArgs;
+use skiff_operations::builds::{git, remote};
 use skiff_operations::deployers;
 use skiff_operations::failure::if_permitted;
+use std::ffi::OsString;
 
 /// When a deployment builds an image.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,6 +53,9 @@ pub async fn build_services(
     let objects = &project.connect()?;
     if let Some(survey) = if_permitted(Survey::load(objects).await)? {
         project.ensure_is_deployed_project(objects, &survey).await?;
+        if !project.can_build || remote::has_other_architecture(&objects.api).await {
+            survey.ensure_namespace(objects).await?;
+        }
         settings.restraint = survey.restraint;
         settings.has_project_credential = deployers::is_deployer(&author::user(objects).await);
     }
@@ -91,24 +96,53 @@ pub async fn build_for(
     run_builds(objects, project, &builds, progress).await
 }
 
+/// Returns each distinct build with the names of its image.
+fn share<'a>(builds: &[&'a Build]) -> Vec<(&'a Build, Vec<&'a str>)> {
+    let mut groups = Vec::<(&Build, Vec<&str>)>::new();
+    for build in builds {
+        match groups.iter_mut().find(|(first, _)| first.context == build.context && first.flags == build.flags) {
+            Some((_, images)) if images.contains(&build.image.as_str()) => {}
+            Some((_, images)) => images.push(&build.image),
+            None => groups.push((build, vec![&build.image])),
+        }
+    }
+    groups
+}
+
 async fn run_builds(
     objects: &Objects,
     project: &ProjectSource,
     builds: &[&Build],
     progress: ProgressArgs,
 ) -> anyhow::Result<()> {
-    if !project.can_build && !builds.is_empty() {
-        let nodes = objects.in_cluster::<Node>("").await?;
-        let architecture = nodes.iter().find_map(|node| node.label("kubernetes.io/arch"));
-        bail!("{}", docker_steps(builds, architecture, &project.cluster));
-    }
+    for (build, images) in share(builds) {
+        let mut flags = vec!["--push".to_owned(), format!("--namespace={}", objects.api.namespace)];
+        flags.extend(images.iter().map(|image| format!("--tag={}", full_name(image))));
+        flags.extend(build.flags.iter().cloned().chain(progress.quiet.then(|| "--quiet".into())));
+        let arguments: Vec<_> = flags.into_iter().map(OsString::from).chain([build.context.clone().into()]).collect();
 
-    for build in builds {
-        let mut command = tokio::process::Command::from(skiff_base::process::self_command());
-        command.args(["build", "--push", &format!("--tag={}", full_name(&build.image))]);
-        command.args(&build.flags).args(connection_flags(&project.cluster));
-        command.args(progress.quiet.then_some("--quiet")).arg(&build.context).stdout(std::io::stderr());
-        ensure!(command.status().await?.success(), "building {} failed; no service was changed", build.image);
+        let failed = || format!("building {} failed; no service was changed", images.join(", "));
+        if project.can_build {
+            // A build changes its process's umask and OOM score, and handles its signals.
+            let mut command = tokio::process::Command::from(skiff_base::process::self_command());
+            command.arg("build").args(connection_flags(&project.cluster)).args(arguments);
+            command.envs(build.environment.iter().cloned()).stdout(std::io::stderr());
+            ensure!(command.status().await?.success(), failed());
+        } else {
+            build_on_node(objects, build, &arguments).await.map_err(|error| anyhow!("{error:#}\n{}", failed()))?;
+        }
+    }
+    Ok(())
+}
+
+async fn build_on_node(objects: &Objects, build: &Build, arguments: &[OsString]) -> anyhow::Result<()> {
+    let mut args = BuildArgs::parse(arguments)?;
+    args.environment.clone_from(&build.environment);
+    let _checkout = git::check_out(&mut args).await?;
+
+    let image = remote::build(&objects.api, &args).await?;
+    if !args.quiet {
+        eprintln!("built {} {}", image.names.join(", "), image.id);
     }
     Ok(())
 }
@@ -118,64 +152,27 @@ fn connection_flags(cluster: &ConfigSource) -> Vec<String> {
     file.chain(cluster.context.iter().map(|name| format!("--context={name}"))).collect()
 }
 
-/// The error of a client that cannot build. `architecture` is unknown to a user who may not list the nodes.
-fn docker_steps(builds: &[&Build], architecture: Option<&str>, cluster: &ConfigSource) -> String {
-    let mut lines = vec![
-        "building images needs Linux and the full skiff binary; build them with Docker for the nodes' platform:"
-            .to_owned(),
-    ];
-
-    for build in builds {
-        let mut words = vec![format!("--tag={}", build.image)];
-        if !build.flags.iter().any(|flag| flag.starts_with("--platform=")) {
-            words.push(format!("--platform=linux/{}", architecture.unwrap_or("amd64")));
-        }
-        // The value of a build argument may be a secret, and this message may end up in a CI log.
-        words.extend(build.flags.iter().map(|flag| {
-            match flag.strip_prefix("--build-arg=").and_then(|pair| pair.split_once('=')) {
-                Some((name, _)) => format!("--build-arg={name}"),
-                None => flag.clone(),
-            }
-        }));
-        words.push(build.context.display().to_string());
-        lines.push(shell_line("docker build", &words));
-    }
-
-    lines
-        .push(shell_line("docker save -o images.tar", &Vec::from_iter(builds.iter().map(|build| build.image.clone()))));
-    lines.push(shell_line("skiff image import images.tar", &connection_flags(cluster)));
-    if builds.iter().flat_map(|build| &build.flags).any(|flag| flag.starts_with("--build-arg=")) {
-        lines.push("export the build arguments first; `skiff compose config` shows their values".into());
-    }
-    lines.push("then run `skiff compose up --no-build`; no service was changed".into());
-    lines.join("\n")
-}
-
-fn shell_line(command: &str, words: &[String]) -> String {
-    let mut line = format!("  {command}");
-    for word in words {
-        let is_plain =
-            word.chars().all(|character| character.is_ascii_alphanumeric() || "-_=/.,:@".contains(character));
-        line += &if is_plain { format!(" {word}") } else { format!(" '{}'", word.replace('\'', r"'\''")) };
-    }
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_steps_for_docker_have_a_platform_and_no_secret() {
-        for (flag, expected) in [
-            ("--build-arg=TOKEN=a=b", "--platform=linux/arm64 --build-arg=TOKEN"),
-            ("--platform=linux/amd64", "--platform=linux/amd64"),
-        ] {
-            let build = Build { image: "web:1".into(), context: "/My Shop".into(), flags: vec![flag.into()] };
+    fn equal_builds_are_shared() {
+        let build = |image: &str, context: &str, flag: &str| Build {
+            image: image.into(),
+            context: context.into(),
+            flags: vec![flag.into()],
+            environment: Vec::new(),
+        };
+        let builds = [
+            build("a", "/x", ""),
+            build("b", "/y", ""),
+            build("c", "/x", ""),
+            build("d", "/x", "--pull"),
+            build("a", "/x", ""),
+        ];
 
-            let steps = docker_steps(&[&build], Some("arm64"), &ConfigSource::default());
-
-            assert!(steps.contains(&format!("\n  docker build --tag=web:1 {expected} '/My Shop'\n")), "{steps}");
-        }
+        let groups = share(&Vec::from_iter(&builds));
+        assert_eq!(Vec::from_iter(groups.iter().map(|(_, images)| images.concat())), ["ac", "b", "d"]);
     }
 }

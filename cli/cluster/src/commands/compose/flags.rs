@@ -37,6 +37,9 @@ pub struct ProjectArgs {
     /// Use the deployed project of this name, although it came from an unrelated folder
     #[arg(long, global = true)]
     take_over: bool,
+    /// Build images on a node [default: if this machine cannot build for the nodes]
+    #[arg(long, global = true)]
+    remote_build: bool,
     #[command(flatten)]
     pub cluster: KubeconfigArgs,
 }
@@ -71,7 +74,7 @@ impl ProjectArgs {
             take_over: self.take_over,
             cluster: self.cluster.source(),
             stored: Default::default(),
-            can_build: machine.can_build_images(),
+            can_build: machine.can_build_images() && !self.remote_build,
         }
     }
 }

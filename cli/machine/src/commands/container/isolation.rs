@@ -1,7 +1,7 @@
 //! The flags of `skiff run` for resource limits and privileges.
 
-use crate::flags::docker::bytes;
 use anyhow::{Context as _, bail, ensure};
+use skiff_operations::docker_flags::bytes;
 use skiff_runtime::{Device, Resources, Rlimit, Security};
 
 const CPU_PERIOD_US: u64 = 100_000;

@@ -3,11 +3,11 @@
 use super::isolation::IsolationArgs;
 use super::ports::{self, PublishedPort};
 use super::volumes::Volume;
-use crate::flags::docker::{DockerFlags, FlagTable, Handling, hosts_line};
 use anyhow::{Context as _, ensure};
 use skiff_base::signal::signal_number;
 use skiff_client::registries::RegistryArgs;
 use skiff_operations::connection::KubeconfigArgs;
+use skiff_operations::docker_flags::{DockerFlags, FlagTable, Handling, hosts_line};
 use skiff_runtime::spec::merge_env;
 use skiff_runtime::{ContainerSpec, ImageConfig};
 use std::io::IsTerminal as _;
@@ -94,7 +94,7 @@ pub struct RunArgs {
     #[arg(short = 'h', long, help_heading = "Network")]
     pub hostname: Option<String>,
     /// Add an entry to /etc/hosts; the address host-gateway is this machine's
-    #[arg(long, value_name = "NAME:ADDRESS", value_parser = hosts_line, help_heading = "Network")]
+    #[arg(long, value_name = "NAME:ADDRESS", value_parser = host_entry, help_heading = "Network")]
     pub add_host: Vec<String>,
     /// DNS server, instead of the host's
     #[arg(long, value_name = "ADDRESS", help_heading = "Network")]
@@ -133,6 +133,10 @@ pub struct RunArgs {
 /// The other flags of `docker run`.
 #[derive(Debug, Clone, Default)]
 pub struct RunFlags;
+
+fn host_entry(text: &str) -> anyhow::Result<String> {
+    hosts_line(text, skiff_daemon::address::default_address)
+}
 
 impl FlagTable for RunFlags {
     const FLAGS: &[(&str, Handling)] = &[

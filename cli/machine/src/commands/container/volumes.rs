@@ -1,7 +1,7 @@
 //! The mounts of `skiff run`: `-v`, `--mount` and `--tmpfs`. Source: Docker's manual, "Storage".
 
-use crate::flags::docker::bytes;
 use anyhow::{Context as _, bail, ensure};
+use skiff_operations::docker_flags::bytes;
 use skiff_runtime::{ImageRecord, ImageStore, Mount, Tmpfs};
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,6 @@
 //! The destinations of `skiff build --output` and `-o`. Source: Docker's reference for `buildx build --output`.
 
-use anyhow::{Context as _, bail, ensure};
-use skiff_console::progress::ProgressArgs;
-use skiff_operations::push;
-use skiff_runtime::{ImageRecord, ImageStore};
+use anyhow::{bail, ensure};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -54,36 +51,6 @@ impl Output {
             ("docker" | "image" | "cacheonly", None) => Output::Store,
             _ => bail!("supported are type=oci, docker or local with dest=PATH, and type=docker, image or registry"),
         })
-    }
-
-    pub async fn write(
-        &self,
-        store: &ImageStore,
-        image: &ImageRecord,
-        names: &[String],
-        destination: &dyn Fn(&str) -> anyhow::Result<push::Destination>,
-        progress: ProgressArgs,
-    ) -> anyhow::Result<()> {
-        match self {
-            Output::Store => {}
-            Output::Archive(path) => {
-                let file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
-                let step = progress.step(format!("writing {}", path.display()));
-                store.export(image.id.as_str(), std::io::BufWriter::new(step.bytes().wrap_write(file)))?;
-            }
-            Output::Directory(path) => {
-                std::fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
-                skiff_build::extract(store, image, path)?;
-            }
-            Output::Registry => {
-                ensure!(!names.is_empty(), "pushing to a registry needs a name: -t REGISTRY/NAME:TAG");
-                for name in names {
-                    destination(name)?.push(store, &image.manifest).await?;
-                    eprintln!("pushed {name} ({})", image.manifest);
-                }
-            }
-        }
-        Ok(())
     }
 }
 

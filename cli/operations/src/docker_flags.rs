@@ -102,13 +102,13 @@ pub fn bytes(text: &str) -> anyhow::Result<u64> {
     size.map(|size| size as u64).context("expected a number with an optional k, m or g suffix")
 }
 
-/// Converts `NAME:ADDRESS` or `NAME=ADDRESS` to a line of hosts(5). The address `host-gateway` is this machine's.
-pub fn hosts_line(text: &str) -> anyhow::Result<String> {
+/// Converts `NAME:ADDRESS` or `NAME=ADDRESS` to a line of hosts(5). `gateway` resolves the address `host-gateway`.
+pub fn hosts_line(text: &str, gateway: fn() -> anyhow::Result<IpAddr>) -> anyhow::Result<String> {
     let parts = text.split_once('=').or_else(|| text.split_once(':'));
     let parts = parts.filter(|(name, _)| !name.is_empty() && !name.contains(char::is_control));
     let (name, address) = parts.context("expected NAME:ADDRESS")?;
     let address: IpAddr = match address {
-        "host-gateway" => skiff_daemon::address::default_address()?,
+        "host-gateway" => gateway()?,
         _ => address.trim_matches(['[', ']']).parse()?,
     };
     Ok(format!("{address}\t{name}\n"))
@@ -130,6 +130,7 @@ mod tests {
 
     #[test]
     fn extra_hosts_become_hosts_file_lines() {
+        let hosts_line = |text: &str| hosts_line(text, || bail!("no gateway"));
         assert_eq!(hosts_line("db:192.0.2.1").unwrap(), "192.0.2.1\tdb\n");
         assert_eq!(["db:::1", "db=[::1]"].map(|text| hosts_line(text).unwrap()), ["::1\tdb\n"; 2]);
         assert!(["db", "db:x", ":192.0.2.1", "a\nb:192.0.2.1"].iter().all(|text| hosts_line(text).is_err()));

@@ -1,0 +1,8 @@
+//! The client's side of a build: its flags, its context, and the session with a node that builds it.
+
+pub mod args;
+mod files;
+pub mod git;
+pub mod output;
+pub mod remote;
+pub mod report;
