@@ -14,7 +14,7 @@ fn client(line: &str) -> (Option<i32>, String) {
 fn what_needs_linux_fails_and_names_the_alternative() {
     let commands = MACHINE_COMMANDS.iter().flat_map(|(names, instead)| names.iter().map(|name| (*name, *instead)));
     let others = [
-        ("--context shop build --push -t web .", "skiff image import"),
+        ("--context shop build -t web .", "--push"),
         ("help install", "skiff cluster add"),
         ("doctor --preflight", "--dry-run"),
         ("status --dir /tmp", "skiff cluster create"),

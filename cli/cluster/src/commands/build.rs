@@ -18,7 +18,7 @@ pub async fn run(mut args: BuildArgs, machine: &dyn Machine) -> anyhow::Result<E
     ensure!(!args.remote || args.suits_a_node(), ON_A_NODE);
     ensure!(
         may_build_here || args.suits_a_node(),
-        "a build on this machine needs root, Linux and the full skiff binary; {ON_A_NODE}"
+        "a build on this machine needs Linux, the full skiff binary and root (try sudo); {ON_A_NODE}"
     );
 
     let _checkout = git::check_out(&mut args).await?;

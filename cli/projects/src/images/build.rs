@@ -51,10 +51,10 @@ pub async fn build_services(
 
     // The images have the project's name. A user who may only push them cannot read the project.
     let objects = &project.connect()?;
-    if let Some(survey) = if_permitted(Survey::load(objects).await)? {
+    if let Some(mut survey) = if_permitted(Survey::load(objects).await)? {
         project.ensure_is_deployed_project(objects, &survey).await?;
         if !project.can_build || remote::has_other_architecture(&objects.api).await {
-            survey.ensure_namespace(objects).await?;
+            survey.reserve_namespace(objects).await?;
         }
         settings.restraint = survey.restraint;
         settings.has_project_credential = deployers::is_deployer(&author::user(objects).await);
