@@ -768,3 +768,18 @@ fn mistakes_in_jobs_and_steps_are_named() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn a_running_value_is_not_blanked_although_the_record_lacks_its_variable() {
+    for keys in ["environment: {URL: 'db://${KEY}@db'}", "environment: [KEY]", "command: 'serve --key=${KEY}'"] {
+        let text = format!("services: {{a: {{image: i, {keys}}}}}");
+        let files = [("compose.yaml", text.as_bytes()), (".env", b"KEY=1".as_slice())];
+
+        for (first_files, problems) in [(&files[..], 1), (&files[..1], 0)] {
+            let deployed = vec![object(&project(first_files, None).unwrap(), "Deployment", "a").clone()];
+            let second = with_settings(&files[..1], Settings { deployed, ..Settings::default() }).unwrap();
+
+            assert_eq!(second.missing.len(), problems, "{keys}");
+        }
+    }
+}

@@ -97,6 +97,13 @@ TABLE = [
     Row(EDITOR, "compose start"),
     Row(EDITOR, "compose rm --stop --force"),
     Row(EDITOR, "compose down"),
+    Row(EDITOR, "compose env set {role}=1"),
+    Row(EDITOR, "compose env import shop.env"),
+    Row(EDITOR, "compose env ls"),
+    Row(EDITOR, "compose env unset {role}"),
+    Row(ADMIN, "compose access grant ci -p team"),
+    Row(ADMIN, "compose access ls -p team"),
+    Row(ADMIN, "compose access revoke ci -p team"),
     Row(ADMIN, "doctor"),
     Row(ADMIN, "drill"),
     Row(ADMIN, "log-level --reset"),
@@ -275,6 +282,7 @@ def test_every_cluster_command_has_a_row():
 def test_each_command_follows_the_users_role(users, issuer):
     app = {"image": IMAGE, "command": "httpd -f", "ports": ["8088:80"], "stop_signal": "SIGKILL"}
     (users.dir / "compose.yaml").write_text(json.dumps({"name": "shop", "services": {"app": app}}))
+    (users.dir / "shop.env").write_text("KEY=1")
     (users.dir / "web.json").write_text(json.dumps(workload("StatefulSet", "web", web_pod())))
     (users.dir / "node.json").write_text(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "gone"}}))
     users.skiff(EDITOR, "apply -f web.json --wait")
