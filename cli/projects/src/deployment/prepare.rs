@@ -116,9 +116,10 @@ impl<'a> Deployment<'a> {
             options.waiting.lock(objects, command).await?;
         }
 
-        let (fetched, survey, origin, user, commit) = tokio::join!(
+        let (fetched, survey, releases, origin, user, commit) = tokio::join!(
             source.fetch_variables(objects),
             Survey::load(objects),
+            Releases::load(objects),
             author::origin(&dir),
             author::user(objects),
             author::commit(&dir)
@@ -131,7 +132,7 @@ impl<'a> Deployment<'a> {
         flags.record.may_predate_records = is_new.then_some(false);
         flags.has_project_credential = options.build != BuildPolicy::Never && deployers::is_deployer(&user);
         let mut settings = complete(&survey, &project, flags)?;
-        let releases = Releases::load_and_adopt(objects, &survey.live).await?;
+        let releases = releases?.adopt(objects, &survey.live).await?;
         releases.complete(&mut settings.record);
         settings.record.origin = Some(origin);
         settings.acme = sites::acme(objects, &project, &survey.live).await?;

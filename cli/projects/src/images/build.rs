@@ -84,10 +84,10 @@ pub async fn build_for(
         return Ok(());
     }
 
-    let stored = cluster_images(objects).await;
+    let stored = if policy == BuildPolicy::Always { None } else { Some(cluster_images(objects).await) };
     let mut builds = Vec::<&Build>::new();
     for image in &conversion.images {
-        let is_missing = stored.get(&image.name).is_none()
+        let is_missing = stored.as_ref().is_some_and(|stored| stored.get(&image.name).is_none())
             && !builds.iter().any(|build| full_name(&build.image) == full_name(&image.name));
         if policy == BuildPolicy::Always || image.pull_policy == "build" || is_missing {
             builds.extend(&image.build);

@@ -115,11 +115,15 @@ impl Releases {
 
     /// Loads the history, and adds the running state if it is missing. Call it before a build moves a tag.
     pub async fn load_and_adopt(objects: &Objects, live: &[Value]) -> anyhow::Result<Releases> {
-        let mut releases = Releases::load(objects).await?;
-        if let Some((release, content)) = releases.unrecorded(objects, live).await? {
-            releases.add(objects, release, &content).await?;
+        Releases::load(objects).await?.adopt(objects, live).await
+    }
+
+    /// The second step of [`Releases::load_and_adopt`].
+    pub async fn adopt(mut self, objects: &Objects, live: &[Value]) -> anyhow::Result<Releases> {
+        if let Some((release, content)) = self.unrecorded(objects, live).await? {
+            self.add(objects, release, &content).await?;
         }
-        Ok(releases)
+        Ok(self)
     }
 
     pub fn rollback_target(&self, number: Option<u32>) -> anyhow::Result<&Release> {
