@@ -38,7 +38,7 @@ pub fn survey(view: &View) -> Vec<Candidate> {
             architecture: label("kubernetes.io/arch")?.clone(),
             is_builder: label(BUILDER).map(|value| value != "false"),
             is_server: label("node-role.kubernetes.io/control-plane").is_some(),
-            takes_pods: skiff_reconcile::nodes::is_ready(node) && !is_closed,
+            takes_pods: skiff_reconcile::is_node_ready(node) && !is_closed,
         })
     };
     view.nodes.iter().filter_map(|(_, node)| describe(node)).collect()

@@ -98,7 +98,7 @@ fn logins_for(name: &ImageName, configs: &[Vec<u8>]) -> Vec<String> {
 fn choose_node(server: &ServerState) -> Option<String> {
     let members = server.store.members();
     let view = server.view.read();
-    let ready = view.nodes.iter().filter(|(_, node)| skiff_reconcile::nodes::is_ready(node));
+    let ready = view.nodes.iter().filter(|(_, node)| skiff_reconcile::is_node_ready(node));
 
     let names = ready.map(|(key, _)| key.name.clone());
     names.max_by_key(|name| (*name == server.options.name, members.iter().any(|member| member.name == *name)))
