@@ -147,7 +147,7 @@ fn keep_deployed_mount(context: &mut Context<'_>, draft: &mut Draft, target: &st
 fn is_renewed(context: &Context<'_>, draft: &Draft) -> bool {
     let selected = &context.settings.services;
     context.settings.renews_anonymous
-        && (selected.is_empty() || selected.iter().any(|name| dns_label(name) == draft.service.name))
+        && (selected.is_empty() || selected.iter().any(|name| draft.service.includes(&dns_label(name))))
 }
 
 /// The volume of a mount point without a source. A transient container needs none, because it never restarts.

@@ -43,7 +43,7 @@ fn folders_of(object: &Value) -> (Vec<(String, String)>, Evidence) {
         return (on_nodes.collect(), Evidence::Named);
     }
 
-    let pod = if meta::kind(object) == "Pod" { object } else { &object["spec"]["template"] };
+    let pod = if meta::kind(object) == "Pod" { object } else { skiff_compose::template(object) };
     let node = pod["spec"]["nodeName"].as_str().or(pod["spec"]["nodeSelector"][HOSTNAME].as_str());
     let has_started = !matches!(meta::str_at(pod, &["status", "phase"]), "" | "Pending");
     let pod = Pod::decode_exact(pod.to_string().as_bytes()).ok().filter(|pod| skiff_folders::service_of(pod).is_some());

@@ -2,6 +2,8 @@
 
 import pytest
 
+from backups.test_restore_copy import COPY, back_up
+from backups.test_restore_live import restore
 from deploys.test_compose_lifecycle import IDLE, build, service
 from deploys.test_compose_updates import items, project_on_laptop, wait_until_all_listen
 from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
@@ -167,6 +169,21 @@ def test_a_job_is_part_of_the_release(bench):
     project("down")
     assert items(cluster, "pods") == []
     assert cluster.get("/apis/batch/v1/namespaces/shop/cronjobs")["items"] == []
+
+
+@pytest.mark.long
+def test_a_restored_copy_schedules_no_job_until_it_is_started(bench):
+    cluster = Cluster(bench, agents=0)
+    jobs = {"mail": app("", triggers={"schedule": ["0 0 29 2 *"]})}
+    project = shop(cluster, {"web": app("1", pre_start=[step("echo -n x >>/uploads/log")])}, jobs=jobs)
+    project("up")
+    back_up(cluster)
+    restore(cluster, *COPY)
+    assert project("-p", "staging", "exec", "web", "cat", "/uploads/log").stdout == "x"
+
+    for command, is_scheduled in [("ps", False), ("up", False), ("start mail", True), ("up", True)]:
+        project("-p", "staging", *command.split())
+        assert ("Scheduled" in project("-p", "staging", "ps").stdout) == is_scheduled, command
 
 
 @pytest.mark.long
