@@ -1,7 +1,6 @@
 """Compose from the client-only binary, and with a role that lacks the verb `watch`."""
 
 import json
-import shlex
 
 import pytest
 
@@ -28,7 +27,7 @@ def editor_without_watch(cluster, project):
     project.kubeconfig = project.dir / "kubeconfig"
 
 
-def test_the_client_deploys_an_image_that_was_built_elsewhere(bench):
+def test_the_client_builds_on_a_node(bench):
     cluster = Cluster(bench, agents=0)
     web = {"build": ".", "command": service()["command"], "restart": "always"}
     project = Project(cluster, "shop", {"web": web}, machine=bench)
@@ -37,14 +36,7 @@ def test_the_client_deploys_an_image_that_was_built_elsewhere(bench):
 
     for version, command in [("1", ["up"]), ("2", ["up", "--build"]), ("3", ["build"])]:
         project.write("Dockerfile", f"FROM {IMAGE}\nENV VERSION={version}\n")
-        failed = project(*command, binary=CLIENT, check=False)
-        assert failed.returncode == 1 and "needs Linux" in failed.stderr
-
-        # Skiff's builder on the server stands in for Docker.
-        build, save, load = [shlex.split(line)[1:] for line in failed.stderr.splitlines() if line.startswith("  ")]
-        cluster.servers[0].skiff(*build, "--output", project.dir / save[2])
-        bench.run("env", "-C", project.dir, CLIENT, *load)
-
+        project(*command, binary=CLIENT)
         project("up", binary=CLIENT)
         assert project.sh("web", "echo $VERSION") == version
 
