@@ -37,7 +37,7 @@ DENIAL = re.compile(r'cannot \S+ (resource|path) "|role cluster-admin|permission
 SHOP = f"{SUBNET}.11:6443/shop"
 SSH_ERROR = "this mock of ssh reaches no host"
 # These act on the machine that runs them.
-LOCAL = """agent build builder completion container demo down help install node-shutdown ps recover rm run server
+LOCAL = """agent builder completion container demo down help install node-shutdown ps recover rm run server
     start-empty stop store uninstall up version""".split()
 
 
@@ -69,6 +69,7 @@ TABLE = [
     Row(VIEWER, "timeline"),
     Row(VIEWER, "dashboard --no-open --port 0", listens=True),
     Row(EDITOR, "image import app.tar"),
+    Row(EDITOR, "build --remote --push -t skiff.local/shop/built:1 ."),
     Row(VIEWER, "image ls"),
     Row(ADMIN, "image pull {untrusted}/shop/app:1", fails_with="certificate"),
     Row(VIEWER, "image push {shop}/app:1 {untrusted}/shop/app:1", fails_with="certificate"),
@@ -257,6 +258,7 @@ def users(module_bench, issuer):
         f"#!/bin/sh\ncase $* in *-G*) echo hostname gone; exit; esac\necho {SSH_ERROR} >&2; exit 255"
     )
     (users.dir / "ssh").chmod(0o755)
+    (users.dir / "Dockerfile").write_text("FROM scratch\n")
     users.archive("app")
     return users
 

@@ -85,7 +85,7 @@ def test_a_build_is_a_tenants_workload(site):
     assert team.build(steps).count("CACHED") == 2
     assert "there is no out/passwd" in team.failure("COPY out/passwd /")
     assert "forbidden" in team.failure("", "-t", "skiff.local/default/app:1")
-    assert "cannot create pods" in team.failure("", "-n", "default")
+    assert "permission to create pods" in team.failure("", "-n", "default")
 
     with team.endless_build() as process:
         process.send_signal(signal.SIGINT)

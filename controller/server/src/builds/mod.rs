@@ -47,7 +47,7 @@ async fn start(call: Call<Body, String>) -> Result<Reply<Stream>, Status> {
     let create = Permission { verb: "create".into(), resource: "pods".into(), ..Permission::default() };
     if !may(Permission { namespace: namespace.clone(), ..create }).await {
         let message = format!(
-            "a build is forbidden: it runs in a pod, and you cannot create pods in the namespace {namespace:?}"
+            "a build is forbidden: it runs in a pod, and you lack the permission to create pods in the namespace {namespace:?}"
         );
         return Err(Status::failure(403, "Forbidden", message));
     }
