@@ -88,7 +88,7 @@ pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 fn own_image(context: &Context<'_>, image: String) -> String {
     let namespace = &context.settings.namespace;
     let services = || context.project.document["services"].as_object().into_iter().flatten();
-    let is_confined = context.settings.restraint.is_some() || context.settings.has_project_credential;
+    let is_confined = context.settings.restraint.is_some() || context.settings.record.builds_in_namespace;
     if !is_confined || services().any(|(name, _)| built_image(namespace, name) == image) {
         return image;
     }

@@ -56,8 +56,6 @@ pub struct Settings {
     pub secrets: Vec<Value>,
     /// Set if the project is a restored copy.
     pub restraint: Option<Restraint>,
-    /// Whether images are built with a credential that may push only below `skiff.local/NAMESPACE`.
-    pub has_project_credential: bool,
     /// When this deployment began.
     pub started_at: Option<SystemTime>,
     pub acme: Acme,

@@ -48,6 +48,10 @@ pub struct Record {
     pub storage_class: Option<String>,
     /// Whether Traefik's labels become Ingresses.
     pub has_ingresses: bool,
+    /// Whether built images are named below `skiff.local/NAMESPACE`, whatever their `image`, because a project's
+    /// credential deploys them. It holds for administrators too, who would otherwise return to an older build.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub builds_in_namespace: bool,
     /// Where the last deployment came from.
     pub origin: Option<Origin>,
     /// When each bind mount on a node got its present path, by its key in `binds`.

@@ -171,6 +171,11 @@ def test_a_build_uses_stored_values_and_keeps_a_private_base_private(cluster, re
     assert project.sh("web", "cat /built") == "red 7"
     assert_private(cluster, "built")
 
+    before = project.rows()
+    project.kubeconfig = cluster.laptop.kubeconfig
+    project("up")
+    assert project.rows() == before
+
 
 @pytest.mark.long
 def test_stored_variables_reach_env_files_checks_steps_and_jobs(cluster):

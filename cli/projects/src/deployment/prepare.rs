@@ -130,10 +130,11 @@ impl<'a> Deployment<'a> {
         fetched?;
         let (project, mut flags) = load(source, selection, one_off)?;
         flags.record.may_predate_records = is_new.then_some(false);
-        flags.has_project_credential = options.build != BuildPolicy::Never && deployers::is_deployer(&user);
         let mut settings = complete(&survey, &project, flags)?;
         let releases = releases?.adopt(objects, &survey.live).await?;
         releases.complete(&mut settings.record);
+        settings.record.builds_in_namespace |= deployers::is_deployer(&user);
+        settings.record.builds_in_namespace &= options.build != BuildPolicy::Never;
         settings.record.origin = Some(origin);
         settings.acme = sites::acme(objects, &project, &survey.live).await?;
 

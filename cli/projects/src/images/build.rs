@@ -57,7 +57,8 @@ pub async fn build_services(
             survey.reserve_namespace(objects).await?;
         }
         settings.restraint = survey.restraint;
-        settings.has_project_credential = deployers::is_deployer(&author::user(objects).await);
+        settings.record.builds_in_namespace =
+            survey.stored.record.builds_in_namespace || deployers::is_deployer(&author::user(objects).await);
     }
 
     let mut builds = selected_builds(&file, &settings)?;
