@@ -69,8 +69,8 @@ impl<'a> Pods<'a> {
         // A server that stopped during a build has left its pod.
         let fields = "status.phase!=Running,status.phase!=Pending".into();
         let ended = Select { fields, ..Select::labels(namespace, LABEL) };
-        if let Err(status) = as_user.delete_collection(&*kind("", "pods")?, &ended, &DeleteOptions::default()).await {
-            tracing::debug!(namespace, "cannot delete the pods of earlier builds: {}", status.message);
+        if let Err(status) = client.delete_collection(&*kind("", "pods")?, &ended, &DeleteOptions::default()).await {
+            tracing::warn!(namespace, "cannot delete the pods of earlier builds: {}", status.message);
         }
 
         let select = Select::namespace(namespace);
