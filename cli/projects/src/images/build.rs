@@ -99,9 +99,10 @@ pub async fn build_for(
 
 /// Returns each distinct build with the names of its image.
 fn share<'a>(builds: &[&'a Build]) -> Vec<(&'a Build, Vec<&'a str>)> {
+    let inputs = |build: &'a Build| (&build.context, &build.flags, &build.environment);
     let mut groups = Vec::<(&Build, Vec<&str>)>::new();
     for build in builds {
-        match groups.iter_mut().find(|(first, _)| first.context == build.context && first.flags == build.flags) {
+        match groups.iter_mut().find(|(first, _)| inputs(first) == inputs(build)) {
             Some((_, images)) if images.contains(&build.image.as_str()) => {}
             Some((_, images)) => images.push(&build.image),
             None => groups.push((build, vec![&build.image])),
