@@ -92,7 +92,10 @@ impl Build {
         };
 
         let sandbox = sandbox(pod)?;
+        // The builder runs beside the container, whose limits the quota has charged.
+        pod.sandbox.cgroup().limit(&pod.container.resources)?;
         pod.sandbox.cgroup().run_when_idle()?;
+
         let mut worker = self.spawn_worker(&cache, &sandbox).context("starting the builder")?;
         let result = tokio::select! {
             result = self.relay(&mut worker, pod, &cache, start, from_server) => result,
