@@ -97,6 +97,11 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
         }
     }
 
+    // Under the same name, its earlier ConfigMap would count as mounted, and keep showing the value.
+    if is_secret && section == "configs" {
+        name = dns_label(&format!("{name}-stored"));
+    }
+
     // The file belongs to root, so another owner can read it only if everyone in the container can.
     let has_owner = [grant.text("uid")?, grant.text("gid")?].iter().flatten().any(|id| id != "0");
     if has_owner {
