@@ -9,6 +9,11 @@ use std::io;
 /// The contents of selected files.
 pub trait Files: Sync {
     fn content(&self, entry: &Entry) -> io::Result<File>;
+
+    /// Whether each content has matched its digest, and cannot have changed since.
+    fn is_verified(&self) -> bool {
+        false
+    }
 }
 
 /// The methods block.

@@ -2,7 +2,6 @@
 
 use crate::error::{Error, Result};
 use reqwest::{Response, Url};
-use sha2::{Digest, Sha256};
 use skiff_context::tree::Hasher;
 use skiff_daemon::errors::error_chain;
 use std::fs::{self, File};
@@ -75,7 +74,7 @@ pub async fn fetch(url: &str, checksum: Option<&str>, destination: &Path) -> Res
 
 async fn download(mut response: Response, path: &Path) -> std::result::Result<String, String> {
     let mut file = File::create(path).map_err(|error| error.to_string())?;
-    let mut hasher = Hasher(Sha256::new());
+    let mut hasher = Hasher::default();
     let mut bytes = 0u64;
 
     while let Some(chunk) = response.chunk().await.map_err(|error| error_chain(&error))? {
@@ -83,10 +82,11 @@ async fn download(mut response: Response, path: &Path) -> std::result::Result<St
         if bytes > FILE_BYTES_MAX {
             return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
         }
-        file.write_all(&chunk).and_then(|()| hasher.write_all(&chunk)).map_err(|error| error.to_string())?;
+        hasher.update(&chunk);
+        file.write_all(&chunk).map_err(|error| error.to_string())?;
     }
 
-    let digits: String = hex::encode(hasher.0.finalize());
+    let digits: String = hex::encode(hasher.finish());
     Ok(format!("sha256:{digits}"))
 }
 

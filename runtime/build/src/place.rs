@@ -12,7 +12,6 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
-use sha2::{Digest, Sha256};
 use skiff_context::tree::{Entry, Hasher, Kind, Source};
 use skiff_runtime::{clean, fd_path, open_in_root};
 use std::collections::BTreeMap;
@@ -211,26 +210,12 @@ fn write(
     };
 
     // Verify the digest, because the cache key was computed from it.
-    let mut writer = HashingWriter(file, Hasher(Sha256::new()));
-    io::copy(&mut source, &mut writer)?;
-    let HashingWriter(_, Hasher(hasher)) = writer;
-    if <[u8; 32]>::from(hasher.finalize()) != *digest {
+    if tree.is_verified() {
+        io::copy(&mut source, &mut file)?;
+    } else if Hasher::copy(source, &mut file)? != *digest {
         return Err(io::Error::other("it was changed while the build read it; build again"));
     }
     Ok(Attributes::new())
-}
-
-struct HashingWriter(File, Hasher);
-
-impl io::Write for HashingWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.0.write(bytes)?;
-        self.1.write(&bytes[..count])
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// Sets owner, permissions, attributes and time, in an order in which none resets another.

@@ -4,7 +4,7 @@ use crate::messages::{Event, Message};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use std::io::{self, Read, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 
@@ -158,17 +158,26 @@ impl Sender {
 pub struct StreamWriter<'a> {
     send: &'a dyn Fn(&Message, &[u8]) -> io::Result<()>,
     pending: Vec<u8>,
+    sent_bytes: usize,
+    /// The time for which the connection has held it up.
+    waited: Duration,
 }
 
 impl<'a> StreamWriter<'a> {
     pub fn new(send: &'a dyn Fn(&Message, &[u8]) -> io::Result<()>) -> Self {
-        StreamWriter { send, pending: Vec::new() }
+        StreamWriter { send, pending: Vec::new(), sent_bytes: 0, waited: Duration::ZERO }
     }
 
     pub fn finish(mut self) -> io::Result<()> {
         self.flush()?;
         (self.send)(&Message::End, &[])
     }
+}
+
+/// Whether compression would cost more time than it saves. The first bytes only fill buffers, and tell nothing.
+fn is_link_fast(sent_bytes: usize, waited: Duration) -> bool {
+    const BYTES_PER_SECOND_MIN: f64 = 40e6;
+    sent_bytes > 8 * PART_BYTES && sent_bytes as f64 > waited.as_secs_f64() * BYTES_PER_SECOND_MIN
 }
 
 fn deflate(bytes: &[u8]) -> io::Result<Vec<u8>> {
@@ -194,9 +203,14 @@ impl Write for StreamWriter<'_> {
 
         // A sample saves the time of compressing archives and pictures again.
         let sample = &self.pending[..self.pending.len().min(4096)];
-        let is_compressed = deflate(sample)?.len() < sample.len() * 9 / 10;
+        let is_compressed =
+            !is_link_fast(self.sent_bytes, self.waited) && deflate(sample)?.len() < sample.len() * 9 / 10;
         let part = if is_compressed { &deflate(&self.pending)? } else { &self.pending };
+
+        let begun = Instant::now();
         (self.send)(&Message::Data { is_compressed }, part)?;
+        self.waited += begun.elapsed();
+        self.sent_bytes += part.len();
 
         self.pending.clear();
         Ok(())

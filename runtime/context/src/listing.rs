@@ -4,9 +4,8 @@
 //! have pages of their own, because a new checkout changes them all and nothing else.
 
 use crate::error::{Error, Result, sanitize};
-use crate::tree::{Entry, Kind, Source};
+use crate::tree::{Entry, Hasher, Kind, Source};
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Component, Path, PathBuf};
@@ -58,7 +57,9 @@ struct Times {
 }
 
 pub fn hash(content: &[u8]) -> Hash {
-    Sha256::digest(content).into()
+    let mut hasher = Hasher::default();
+    hasher.update(content);
+    hasher.finish()
 }
 
 /// A quick hash of a name that is the same on every machine.

@@ -8,11 +8,10 @@ use crate::ignore::DockerIgnore;
 use crate::pattern::{PathPattern, is_pattern};
 use crate::root::Root;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use skiff_base::path::clean;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufRead as _};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -191,7 +190,9 @@ impl SourceTree<'_> {
             pending.extend(subdirectories);
         }
 
-        entries.sort_by(|left, right| left.below.cmp(&right.below));
+        // This is the order of paths, without parsing both again for each comparison.
+        let lowest_slash = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
+        entries.sort_by_cached_key(|entry| Vec::from_iter(entry.below.as_os_str().as_bytes().iter().map(lowest_slash)));
         Ok(entries)
     }
 
@@ -244,9 +245,7 @@ impl SourceTree<'_> {
         let read = || -> io::Result<[u8; 32]> {
             let mut file = self.open(path)?;
             let metadata = file.metadata()?;
-            let mut hasher = Hasher(Sha256::new());
-            io::copy(&mut file, &mut hasher)?;
-            let digest = hasher.0.finalize().into();
+            let digest = Hasher::copy(&mut file, &mut io::sink())?;
             digests.put(&metadata, digest);
             Ok(digest)
         };
@@ -291,17 +290,41 @@ impl SourceTree<'_> {
     }
 }
 
-/// A writer that hashes its input.
-pub struct Hasher(pub Sha256);
+/// Computes SHA-256.
+pub struct Hasher(ring::digest::Context);
 
-impl io::Write for Hasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+impl Default for Hasher {
+    fn default() -> Hasher {
+        Hasher(ring::digest::Context::new(&ring::digest::SHA256))
+    }
+}
+
+impl Hasher {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
-        Ok(bytes.len())
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    pub fn finish(self) -> [u8; 32] {
+        let mut digest = [0; 32];
+        digest.copy_from_slice(self.0.finish().as_ref());
+        digest
+    }
+
+    /// Copies a stream, and returns its digest.
+    pub fn copy(from: impl io::Read, to: &mut dyn io::Write) -> io::Result<[u8; 32]> {
+        let mut from = io::BufReader::with_capacity(32 << 10, from);
+        let mut hasher = Hasher::default();
+        loop {
+            let part = from.fill_buf()?;
+            if part.is_empty() {
+                return Ok(hasher.finish());
+            }
+
+            hasher.update(part);
+            to.write_all(part)?;
+            let count = part.len();
+            from.consume(count);
+        }
     }
 }
 

@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+// It is about twice as fast as `sha2` on processors without SHA instructions.
+use ring::digest::{Context, SHA256};
 use std::io::{self, Read, Write};
 
 /// A SHA-256 digest in OCI notation.
@@ -26,13 +27,13 @@ impl Digest {
 
     /// The digest of these bytes.
     pub fn of(bytes: &[u8]) -> Digest {
-        let mut hasher = Sha256::new();
+        let mut hasher = Context::new(&SHA256);
         hasher.update(bytes);
         Digest::finish(hasher)
     }
 
-    fn finish(hasher: Sha256) -> Digest {
-        let hex: String = hex::encode(hasher.finalize());
+    fn finish(hasher: Context) -> Digest {
+        let hex: String = hex::encode(hasher.finish());
         Digest(format!("sha256:{hex}"))
     }
 
@@ -64,13 +65,13 @@ impl std::fmt::Display for Digest {
 /// Computes the digest and length of the data read or written through it.
 pub struct Hashing<T> {
     inner: T,
-    hasher: Sha256,
+    hasher: Context,
     pub bytes: u64,
 }
 
 impl<T> Hashing<T> {
     pub fn new(inner: T) -> Hashing<T> {
-        Hashing { inner, hasher: Sha256::new(), bytes: 0 }
+        Hashing { inner, hasher: Context::new(&SHA256), bytes: 0 }
     }
 
     pub fn finish(self) -> (T, Digest, u64) {

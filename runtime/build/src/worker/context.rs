@@ -3,7 +3,6 @@
 use super::link::{Link, failed};
 use crate::context::{BuildContext, Files};
 use crate::error::{Error, Result};
-use sha2::{Digest as _, Sha256};
 use skiff_context::listing::{self, Hash};
 use skiff_context::messages::Message;
 use skiff_context::tree::{Entry, Hasher, Kind, Query, Source};
@@ -48,14 +47,13 @@ impl<'a> ClientContext<'a> {
 
     /// Checks the content, because an interruption, a power cut or another client may have left a wrong one.
     fn has(&self, hash: &Hash) -> bool {
-        let mut hasher = Hasher(Sha256::new());
-        let read = File::open(self.path(hash)).and_then(|mut file| io::copy(&mut file, &mut hasher));
-        read.is_ok() && Hash::from(hasher.0.finalize()) == *hash
+        File::open(self.path(hash))
+            .and_then(|file| Hasher::copy(file, &mut io::sink()))
+            .is_ok_and(|found| found == *hash)
     }
 
     fn store(&self, hash: &Hash, length: u64, stream: &mut impl Read) -> io::Result<()> {
-        io::copy(&mut stream.take(length), &mut File::create(self.path(hash))?)?;
-        if !self.has(hash) {
+        if Hasher::copy(stream.take(length), &mut File::create(self.path(hash))?)? != *hash {
             return Err(io::Error::other("a file of the context was changed while the build read it; build again"));
         }
         Ok(())
@@ -98,6 +96,10 @@ fn hash_of(entry: &Entry) -> Option<Hash> {
 }
 
 impl Files for ClientContext<'_> {
+    fn is_verified(&self) -> bool {
+        true
+    }
+
     fn content(&self, entry: &Entry) -> io::Result<File> {
         File::open(self.path(&hash_of(entry).ok_or(io::ErrorKind::InvalidInput)?))
     }

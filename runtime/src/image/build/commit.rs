@@ -14,6 +14,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 
 /// A temporary directory on the store's file system, removed on drop.
 #[derive(Debug)]
@@ -36,12 +37,37 @@ impl Drop for ScratchDir {
 
 /// Writes a layer's tar with gzip. The header has no time stamp, so the same files give the same blob.
 fn compress(file: fs::File, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<LayerRecord> {
-    let gzip = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
-    let mut tar = Hashing::new(io::BufWriter::with_capacity(1 << 18, gzip));
-    write(&mut tar)?;
+    let (sender, blocks) = mpsc::sync_channel::<Vec<u8>>(4);
+    let compressor = std::thread::spawn(move || -> io::Result<Digest> {
+        let mut gzip = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
+        for block in blocks {
+            if block.is_empty() { gzip.flush()? } else { gzip.write_all(&block)? }
+        }
+        Ok(gzip.finish()?.finish().1)
+    });
+
+    let mut tar = Hashing::new(io::BufWriter::with_capacity(1 << 18, Blocks(sender)));
+    let written = write(&mut tar);
     let (buffer, diff_id, _) = tar.finish();
-    let (_, blob, _) = buffer.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?.finish();
-    Ok(LayerRecord { diff_id, blob })
+    let sent = buffer.into_inner().map(drop).map_err(io::IntoInnerError::into_error);
+
+    // If the compressor has failed, its error is the cause of the others.
+    let blob = compressor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    written.and(sent).map(|()| LayerRecord { diff_id, blob })
+}
+
+/// Passes what is written to another thread. An empty block stands for a flush, which is part of the blob.
+struct Blocks(mpsc::SyncSender<Vec<u8>>);
+
+impl Write for Blocks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.write(&[]).map(drop)
+    }
 }
 
 impl ImageStore {
