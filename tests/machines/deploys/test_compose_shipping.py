@@ -110,7 +110,10 @@ class Pipeline:
         return {words[-1]: words for words in map(str.split, re.findall("`skiff compose (.*?)`", steps))}
 
     def follow_advice(self, verb):
-        self.project(*wait_until("status shows the problem", self.advice, pause=1)[verb])
+        arguments = wait_until("status shows the problem", self.advice, pause=1)[verb]
+        assert " ".join(arguments) in " ".join(self.cluster.laptop.skiff("status", check=False).stdout.split())
+
+        self.project(*arguments)
         wait_until("the problem is gone", lambda: not self.advice())
 
 
