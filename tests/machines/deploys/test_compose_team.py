@@ -1,11 +1,12 @@
 """A team deploys with a project's credential, stored variables and its own registry login."""
 
 import json
+import os
 
 import pytest
 
 from deploys.test_compose_lifecycle import IDLE, Project, service
-from harness.bench import IMAGE, Cluster, wait_until, workload
+from harness.bench import BINARY, IMAGE, Cluster, wait_until, workload
 from harness.private_registry import HOST, PrivateRegistry
 from harness.workstation import Laptop
 
@@ -155,6 +156,22 @@ def test_public_images_and_pull_secrets_are_copied_for_each_architecture(cluster
 
 
 @pytest.mark.long
+def test_a_credential_helper_provides_the_login(cluster, registry):
+    registry.push("6")
+    project = granted(cluster, "helped", {"web": service(image=f"{HOST}/team/app:6")})
+    project.write("config.json", json.dumps({"credsStore": "test"}))
+    project.write("docker-credential-test", """#!/bin/sh\necho '{"Username": "ci", "Secret": "second"}'""")
+    (project.dir / "docker-credential-test").chmod(0o755)
+    registry.password = "second"
+    assert "401" in project.rejected("up")
+
+    variables = [f"DOCKER_CONFIG={project.dir}", f"PATH={project.dir}:{os.environ['PATH']}"]
+    up = [BINARY, "compose", f"--kubeconfig={project.kubeconfig}", "up", "--with-registry-auth"]
+    cluster.laptop.run("env", "-C", project.dir, *variables, *up)
+    assert project.sh("web", "cat /version") == "6"
+
+
+@pytest.mark.long
 def test_a_build_uses_stored_values_and_keeps_a_private_base_private(cluster, registry):
     registry.push("5")
     web = service(image="team/web", build={"context": ".", "args": ["COLOR"], "secrets": ["token"]})
@@ -224,6 +241,8 @@ def test_a_credential_runs_its_project_and_nothing_stronger(cluster):
     unlabel = "label namespace confined pod-security.kubernetes.io/enforce-"
     for command in (unlabel, "create token default", "-n skiff-deployers create token confined.ci", "get pods -A"):
         assert "forbidden" in denial(command), command
+
+    assert "No resources" in denial("-n kube-system get configmaps --field-selector metadata.name=skiff-acme")
 
     # The limits also hold after an administrator has lifted Pod Security.
     cluster.kubectl(*unlabel.split())
