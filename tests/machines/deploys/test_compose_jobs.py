@@ -2,7 +2,7 @@
 
 import pytest
 
-from backups.test_restore_copy import COPY, back_up
+from backups.test_restore_copy import COPY, back_up, in_copy
 from backups.test_restore_live import restore
 from deploys.test_compose_lifecycle import IDLE, build, service
 from deploys.test_compose_updates import items, project_on_laptop, wait_until_all_listen
@@ -179,7 +179,7 @@ def test_a_restored_copy_schedules_no_job_until_it_is_started(bench):
     project("up")
     back_up(cluster)
     restore(cluster, *COPY)
-    assert project("-p", "staging", "exec", "web", "cat", "/uploads/log").stdout == "x"
+    assert wait_until("the copy runs", lambda: in_copy(project, "web", "cat /uploads/log")) == "x"
 
     for command, is_scheduled in [("ps", False), ("up", False), ("start mail", True), ("up", True)]:
         project("-p", "staging", *command.split())
