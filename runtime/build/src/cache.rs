@@ -186,6 +186,7 @@ mod tests {
             mode,
             owner: (1, 1),
             modified: 5,
+            bytes: 0,
             shared: None,
         };
 

@@ -30,6 +30,8 @@ struct Record {
     mode: u32,
     #[prost(oneof = "Detail", tags = "3, 4, 5, 6, 7")]
     detail: Option<Detail>,
+    #[prost(uint64, tag = "8")]
+    bytes: u64,
 }
 
 #[derive(prost::Oneof)]
@@ -102,7 +104,7 @@ pub fn encode(sources: &[Source]) -> Result<Vec<Vec<u8>>> {
     for source in sources {
         let start = if source.is_directory { Detail::DirectorySource } else { Detail::FileSource };
         let detail = Some(start(bytes(&source.parents)));
-        encoder.add(Record { name: source.name.as_bytes().to_vec(), mode: 0, detail }, 0);
+        encoder.add(Record { name: source.name.as_bytes().to_vec(), mode: 0, bytes: 0, detail }, 0);
 
         for entry in &source.entries {
             let detail = match &entry.kind {
@@ -114,7 +116,10 @@ pub fn encode(sources: &[Source]) -> Result<Vec<Vec<u8>>> {
                     return Err(Error::new(format!("{path} is a device or a named pipe; add it to .dockerignore")));
                 }
             };
-            encoder.add(Record { name: bytes(&entry.below), mode: entry.mode, detail: Some(detail) }, entry.modified);
+            encoder.add(
+                Record { name: bytes(&entry.below), mode: entry.mode, bytes: entry.bytes, detail: Some(detail) },
+                entry.modified,
+            );
         }
     }
 
@@ -169,7 +174,16 @@ pub fn decode(page: &[u8], times: &[u8], sources: &mut Vec<Source>) -> Result<()
 
         let path = if is_single_file { source.name.clone().into() } else { Path::new(&source.name).join(&name) };
         let mode = record.mode & 0o7777;
-        source.entries.push(Entry { path, below: name, kind, mode, owner: (0, 0), modified, shared: None });
+        source.entries.push(Entry {
+            path,
+            below: name,
+            kind,
+            bytes: record.bytes,
+            mode,
+            owner: (0, 0),
+            modified,
+            shared: None,
+        });
     }
     Ok(())
 }
@@ -183,6 +197,7 @@ mod tests {
             path: Path::new("app").join(&name),
             kind: Kind::File(Some(hash(name.as_bytes()))),
             below: name.into(),
+            bytes: 5,
             mode: 0o644,
             owner: (0, 0),
             modified: 7,

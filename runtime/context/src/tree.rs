@@ -50,6 +50,8 @@ pub struct Entry {
     /// The path relative to the source; empty for the source itself.
     pub below: PathBuf,
     pub kind: Kind,
+    /// The size of a regular file, or else 0.
+    pub bytes: u64,
     /// Permissions.
     pub mode: u32,
     pub owner: (u32, u32),
@@ -222,6 +224,7 @@ impl SourceTree<'_> {
             path,
             below,
             kind,
+            bytes: if metadata.is_file() { metadata.len() } else { 0 },
             mode: metadata.mode() & 0o7777,
             owner: (metadata.uid(), metadata.gid()),
             modified: metadata.mtime(),
