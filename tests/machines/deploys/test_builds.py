@@ -136,7 +136,9 @@ def test_a_build_stops_before_the_disk_is_full(bench):
     assert int(node.sh("du -sm /var/lib/skiff/agent/builds").stdout.split()[0]) < 20
 
     team.build("RUN head -c 50000000 /dev/zero >/more-than-a-fifth")
-    wait_until("the cache shrinks", lambda: not node.sh("find /var/lib/skiff/agent/builds -name 'more-*'").stdout, 180, 2)
+    wait_until(
+        "the cache shrinks", lambda: not node.sh("find /var/lib/skiff/agent/builds -name 'more-*'").stdout, 180, 2
+    )
 
 
 @pytest.mark.long
