@@ -1,6 +1,6 @@
 //! The resource limits that a pod requests for its processes, and which of them are privileges.
 //!
-//! Pod Security knows no such limits, but it governs capabilities, and a pod's spec cannot gain one later. A limit above
+//! Pod Security knows no such limits, but governs capabilities, and a pod's spec cannot gain one later. A limit above
 //! its ceiling therefore applies only to a container that is privileged or adds [`CAPABILITY`]. The container may drop
 //! that capability again.
 
