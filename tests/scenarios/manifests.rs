@@ -36,6 +36,8 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/demo/storage")));
     // These are files for Prometheus, Grafana and Helm, which tests/machines/nodes/test_kubelet.py loads.
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/monitoring")));
+    // The shop is a Compose project, which its own journey deploys.
+    manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/shop")));
     manifests.sort();
     ensure!(manifests.len() >= 12, "manifests are missing: {manifests:?}");
     for path in &manifests {

@@ -81,7 +81,7 @@ fn mounts_leave_no_trace() -> Result<(), Failed> {
         one.result?;
         equal(
             one.output.as_slice(),
-            &["a", "sourcesecret secret", "1", "ls: /run: No such file or directory"].map(str::to_owned),
+            &["a", "source**** ****", "1", "ls: /run: No such file or directory"].map(str::to_owned),
         )?;
         // The cache mount persists, and the context is unchanged.
         let again = build_in(&fixture.builder, &options(true)?).await;
