@@ -8,8 +8,6 @@ mod dockerfile;
 mod error;
 #[path = "../../../../runtime/build/src/expand.rs"]
 mod expand;
-#[path = "../../../../runtime/build/src/pattern.rs"]
-mod pattern;
 
 use libfuzzer_sys::fuzz_target;
 use std::hint::black_box;
