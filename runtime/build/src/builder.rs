@@ -8,6 +8,7 @@ use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::sandbox::Sandbox;
+use skiff_runtime::image::LayerCompression;
 use skiff_runtime::owned::ProcessDir;
 use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
 use std::fs;
@@ -18,6 +19,7 @@ use std::time::Duration;
 pub struct Builder {
     dir: PathBuf,
     runtime: Runtime,
+    images: ImageStore,
     pub(crate) cache: Cache,
     process_dir: ProcessDir,
     /// Set for a build in the cluster.
@@ -56,16 +58,20 @@ impl Builder {
         };
         runtime.images().trust(dir.join("registries"));
 
+        // A local image may be exported to any runtime.
+        let compression = if sandbox.is_some() { LayerCompression::Zstd } else { LayerCompression::Gzip };
+        let images = runtime.images().with_compression(compression);
+
         let cache = Cache::open(&dir.join("cache"))?;
         let digests = dir.join("digests");
         fs::create_dir_all(&digests).map_err(Error::io("make", &digests))?;
 
-        Ok(Builder { dir, runtime, cache, process_dir, sandbox })
+        Ok(Builder { dir, runtime, images, cache, process_dir, sandbox })
     }
 
     /// Returns the store of built and pulled images.
     pub fn images(&self) -> &ImageStore {
-        self.runtime.images()
+        &self.images
     }
 
     pub(crate) fn runtime(&self) -> &Runtime {

@@ -35,16 +35,49 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Writes a layer's tar with gzip. The header has no time stamp, so the same files give the same blob.
-fn compress(file: fs::File, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<LayerRecord> {
-    let (sender, blocks) = mpsc::sync_channel::<Vec<u8>>(4);
-    let compressor = std::thread::spawn(move || -> io::Result<Digest> {
-        let mut gzip = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
-        for block in blocks {
-            if block.is_empty() { gzip.flush()? } else { gzip.write_all(&block)? }
-        }
-        Ok(gzip.finish()?.finish().1)
-    });
+/// The compression of the layers that a store commits.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum LayerCompression {
+    /// Every runtime reads it.
+    #[default]
+    Gzip,
+    /// Several times faster to write, and smaller. Docker reads it from version 23.
+    Zstd,
+}
+
+impl LayerCompression {
+    /// Neither header has a time stamp, so the same files give the same blob.
+    fn write(self, blocks: mpsc::Receiver<Vec<u8>>, file: fs::File) -> io::Result<Digest> {
+        let feed = |encoder: &mut dyn Write| {
+            blocks
+                .iter()
+                .try_for_each(|block| if block.is_empty() { encoder.flush() } else { encoder.write_all(&block) })
+        };
+
+        let blob = match self {
+            LayerCompression::Gzip => {
+                let mut encoder = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
+                feed(&mut encoder)?;
+                encoder.finish()?
+            }
+            LayerCompression::Zstd => {
+                let mut encoder = zstd::Encoder::new(Hashing::new(file), 1)?;
+                feed(&mut encoder)?;
+                encoder.finish()?
+            }
+        };
+        Ok(blob.finish().1)
+    }
+}
+
+/// Hashes a layer's tar on this thread, and compresses it on another.
+fn compress(
+    compression: LayerCompression,
+    file: fs::File,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<LayerRecord> {
+    let (sender, blocks) = mpsc::sync_channel(4);
+    let compressor = std::thread::spawn(move || compression.write(blocks, file));
 
     let mut tar = Hashing::new(io::BufWriter::with_capacity(1 << 18, Blocks(sender)));
     let written = write(&mut tar);
@@ -137,7 +170,7 @@ impl ImageStore {
         let temp_path = self.temporary();
         let action = || "write a layer".to_owned();
         let file = fs::File::create(&temp_path).context(on("write", &temp_path))?;
-        let written = compress(file, write);
+        let written = compress(self.compression, file, write);
         if written.is_err() {
             let _ = fs::remove_file(&temp_path);
         }

@@ -11,6 +11,7 @@ use super::closure_cache::ClosureCache;
 use super::index::{ImageRecord, Index, IndexFile, LayerRecord, PullAccess};
 use crate::error::{Context, Error, Result, on};
 use crate::image::auth::providers::CredentialProviders;
+use crate::image::build::commit::LayerCompression;
 use crate::image::layer::peers::Peers;
 use crate::owned::{ProcessDir, lock_dir};
 use crate::private;
@@ -53,6 +54,7 @@ pub struct ImageStore {
     architecture: &'static str,
     /// The namespace to which added images are private.
     pub(in crate::image) owner: Option<Arc<str>>,
+    pub(in crate::image) compression: LayerCompression,
 }
 
 struct Inner {
@@ -171,7 +173,12 @@ impl ImageStore {
             reserved_bytes: AtomicU64::default(),
             unpacked_only: AtomicBool::default(),
         };
-        Ok(ImageStore { inner: Arc::new(inner), architecture: architecture(), owner: None })
+        Ok(ImageStore {
+            inner: Arc::new(inner),
+            architecture: architecture(),
+            owner: None,
+            compression: LayerCompression::default(),
+        })
     }
 
     /// The same store for another architecture (`arm64`), with a separate set of names. Its images are for builds, not
@@ -183,6 +190,11 @@ impl ImageStore {
     /// The same store, but the images that it adds are for one namespace, and their layers are not shared with peers.
     pub fn private_to(&self, namespace: &str) -> ImageStore {
         ImageStore { owner: Some(namespace.into()), ..self.clone() }
+    }
+
+    /// The same store, but it commits layers with this compression.
+    pub fn with_compression(&self, compression: LayerCompression) -> ImageStore {
+        ImageStore { compression, ..self.clone() }
     }
 
     /// This machine's architecture, unless overridden by [`ImageStore::for_architecture`].
