@@ -2,6 +2,7 @@
 
 mod context;
 mod link;
+mod unsynced;
 
 use crate::build::{BaseImages, execute};
 use crate::builder::Builder;
@@ -21,6 +22,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::block_in_place;
+use unsynced::Unsynced;
 
 const PROGRAM: &str = "skiff-build";
 const LOGIN_BYTES_MAX: u64 = 48 << 10;
@@ -67,6 +69,7 @@ fn run(dir: &Path, sandbox: &OsStr) -> Result<()> {
 
     let link = Link::open();
     let job: Job = serde_json::from_slice(&link.receive().map_err(failed)?.data).map_err(failed)?;
+    let unsynced = Unsynced::mark(dir, &skiff_runtime::boot_id()).map_err(Error::io("write", dir))?;
 
     let executor =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
@@ -80,6 +83,8 @@ fn run(dir: &Path, sandbox: &OsStr) -> Result<()> {
         let context = ClientContext::open(&link, builder.caches().join("context/files"))?;
         let base_images = AgentImages { link: &link, pull: job.settings.pull };
         let image = execute(&builder, &job.settings, file, &[], &context, &base_images, &report).await?;
+        unsynced.clear().map_err(Error::io("write", dir))?;
+
         block_in_place(|| deliver(&link, builder.images(), &image))
     })
 }
