@@ -5,6 +5,7 @@ mod manifest;
 mod nodes;
 mod pod;
 mod relay;
+mod slots;
 
 use crate::ServerState;
 use crate::images::routes::{require, right_on};
@@ -24,6 +25,7 @@ use skiff_json::json;
 use skiff_oci::spec::{INDEX_TYPE, MANIFEST_TYPE};
 use skiff_oci::{Digest, ImageName};
 use skiff_routes::Stream;
+use slots::{BUILDS_MAX, Slot};
 use std::sync::Arc;
 
 const NAMES_MAX: usize = 256;
@@ -38,6 +40,7 @@ struct Build {
     user: UserInfo,
     may: PermissionCheck,
     to_client: Sender,
+    _slot: Slot,
 }
 
 async fn start(call: Call<Body, String>) -> Result<Reply<Stream>, Status> {
@@ -52,9 +55,14 @@ async fn start(call: Call<Body, String>) -> Result<Reply<Stream>, Status> {
         return Err(Status::failure(403, "Forbidden", message));
     }
 
+    let Some(slot) = Slot::take(&namespace) else {
+        let message = format!("the namespace {namespace:?} already has {BUILDS_MAX} builds; try again when one ends");
+        return Err(Status::failure(429, "TooManyRequests", message));
+    };
+
     let (to_client, body) = frames::channel();
     // The task outlives a client that leaves, in order to delete the pod.
-    tokio::spawn(Build { server, namespace, user, may, to_client }.serve(relay::receiver(request)));
+    tokio::spawn(Build { server, namespace, user, may, to_client, _slot: slot }.serve(relay::receiver(request)));
     Ok(Reply::stream("application/octet-stream", Body::from_stream(body)))
 }
 
