@@ -217,3 +217,31 @@ fn a_compose_rollout_passes_the_ports_to_the_new_version() {
         assert_eq!(first_write(objects), expected, "{case}");
     }
 }
+
+#[test]
+fn a_version_that_starts_first_is_available_once_it_has_lasted() {
+    let aged = |name, version, seconds| {
+        let owners = owned_by("apps/v1", "ReplicaSet", version);
+        let mut pod = with(pod(name, "80/TCP"), json!({"metadata": {"ownerReferences": owners}}));
+        let since = now() - jiff::SignedDuration::from_secs(seconds);
+        pod["status"]["conditions"][1]["lastTransitionTime"] = since.to_string().into();
+        pod
+    };
+
+    for (max_unavailable, other_age, age, is_available) in [
+        (json!(0), Some(60), 4, false),
+        (json!(0), Some(60), 5, true),
+        (json!(0), Some(1), 4, true),
+        (json!(0), None, 1, true),
+        (json!("25%"), Some(60), 1, true),
+    ] {
+        let strategy = json!({"strategy": {"rollingUpdate": {"maxUnavailable": max_unavailable}}});
+        let deployment = object("apps/v1", "Deployment", "web", json!({"spec": with(workload_spec("v2"), strategy)}));
+        let other = other_age.map(|age| aged("old", "v1", age));
+        let world = World::of([deployment, set("v1"), set("v2"), aged("new", "v2", age)].into_iter().chain(other));
+
+        let plan = world.plan(&ReplicaSets, "d/v2");
+        let Some(Action::Update { object, .. }) = plan.actions.last() else { panic!("no status") };
+        assert_eq!(object["status"]["availableReplicas"] == 1, is_available, "{other_age:?} and {age}");
+    }
+}

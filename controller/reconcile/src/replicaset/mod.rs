@@ -4,6 +4,7 @@
 mod handover;
 mod members;
 mod names;
+mod probation;
 mod rank;
 mod replication_controller;
 mod spares;

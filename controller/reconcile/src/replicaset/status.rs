@@ -1,6 +1,6 @@
 //! Computes the replica counts in a ReplicaSet's status.
 
-use super::{ReplicaSetState, SETS};
+use super::{ReplicaSetState, SETS, probation};
 use crate::action::{Action, Context, Plan};
 use crate::replica_failure::FAILURE;
 use crate::serving;
@@ -29,7 +29,10 @@ pub fn status(
     let mut available = 0;
     for pod in active {
         match serving::availability(context, pod, spec.min_ready_seconds.unwrap_or(0)) {
-            Ok(()) => available += 1,
+            Ok(()) => match probation::end(context, set, pod) {
+                Some(end) => plan.requeue_at(end),
+                None => available += 1,
+            },
             Err(Some(available_at)) => plan.requeue_at(available_at),
             Err(None) => {}
         }
