@@ -3,7 +3,7 @@
 use http::StatusCode;
 use parking_lot::Mutex;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 /// A pod serves nothing once this many requests in a row have failed, and has recovered once as many have not.
@@ -24,6 +24,7 @@ pub enum Failures {
 pub struct Outcomes {
     /// One bit for each request, the newest lowest; 1 is a failure. A lost update only delays the verdict.
     history: AtomicU16,
+    has_served: AtomicBool,
     last_failure: Mutex<Option<Failure>>,
 }
 
@@ -60,7 +61,14 @@ impl Outcomes {
                 path.filter(|path| *path != "/").map(|path| BuildHasherDefault::<DefaultHasher>::new().hash_one(path));
             let is_same = before & 1 == 0 || last.is_some_and(|last| last.only_path == path);
             *last = Some(Failure { at: Instant::now(), only_path: path.filter(|_| is_same) });
+        } else if !self.has_served() {
+            self.has_served.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Whether any request has succeeded.
+    pub fn has_served(&self) -> bool {
+        self.has_served.load(Ordering::Relaxed)
     }
 
     pub fn failures(&self, now: Instant) -> Option<Failures> {

@@ -31,6 +31,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const EXIT_TIME: Duration = Duration::from_secs(1);
 /// A request pauses after this many new pods have refused it.
 const STARTING_PODS_MAX: usize = 8;
+/// A pod that has served nothing gets writes after this time, because its clients may send nothing else.
+const UNPROVEN_TIME: Duration = Duration::from_secs(5);
 
 /// A Service's endpoints, with the protocol and TLS settings for this request.
 pub struct Upstream<'t> {
@@ -116,7 +118,25 @@ impl<'a> Attempts<'a> {
         }
 
         let candidates = if preferred.is_some() { preferred.as_slice() } else { &backend.endpoints };
-        self.pool.next(candidates, &[], *tls).filter(|pod| !backend.is_lost(pod.address)).map(InFlightGuard::new)
+        let pod = self.pool.next(candidates, &[], *tls).filter(|pod| !backend.is_lost(pod.address))?;
+        Some(InFlightGuard::new(self.older_pod(&pod, backend, &[]).unwrap_or(pod)))
+    }
+
+    /// The pod that takes a write in place of a new one that has served nothing. A server may listen before it loads
+    /// its application, and a write in its listen queue is lost if that fails.
+    fn older_pod(&self, chosen: &PodEndpoint, backend: &Backend, failed: &[SocketAddr]) -> Option<Arc<PodEndpoint>> {
+        if self.repeat == Repeat::Always || chosen.outcomes.has_served() || self.upstream.preferred.is_some() {
+            return None;
+        }
+
+        let table = self.tables.borrow().clone();
+        let is_new = |pod| table.arrival(self.upstream.service, pod).is_some_and(|at| at.elapsed() < UNPROVEN_TIME);
+        if !is_new(chosen.address) {
+            return None;
+        }
+
+        let older: Vec<_> = backend.healthy().filter(|pod| !is_new(*pod)).collect();
+        self.pool.next(&older, failed, self.upstream.tls)
     }
 
     /// Chooses a pod from the latest table, and holds the request if one is expected. `bytes` is the request's size.
@@ -196,7 +216,8 @@ impl<'a> Attempts<'a> {
         let healthy: Vec<_> = backend.healthy().collect();
         let preferred = self.upstream.preferred.filter(|pod| healthy.contains(pod));
         let choices = [preferred.as_slice(), &healthy, &backend.endpoints];
-        choices.into_iter().find_map(|candidates| self.pool.next(candidates, &failed, self.upstream.tls))
+        let pod = choices.into_iter().find_map(|candidates| self.pool.next(candidates, &failed, self.upstream.tls))?;
+        Some(self.older_pod(&pod, backend, &failed).unwrap_or(pod))
     }
 
     /// Takes a place for the request, unless it has one. Returns whether it may wait.

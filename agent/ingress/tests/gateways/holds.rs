@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// The fast path, the general one, and an HTTP/2 pod. The header keeps a request off the fast path.
 const PATHS: [(&str, BackendProtocol); 3] =
@@ -144,11 +145,15 @@ impl Site {
 
     /// Sets endpoints whose pods have just started.
     fn set_new(&self, endpoints: Vec<SocketAddr>) {
+        self.set_arrived(endpoints, Instant::now());
+    }
+
+    fn set_arrived(&self, endpoints: Vec<SocketAddr>, at: Instant) {
         self.table.send_modify(|table| {
             let target = table.routes.targets().into_iter().next().unwrap().clone();
             let table = Arc::make_mut(table);
             table.set_backend(&target, Some(Backend { endpoints, protocol: self.protocol, outage: None }));
-            table.note_arrivals(&target, tokio::time::Instant::now());
+            table.note_arrivals(&target, at);
         });
     }
 
@@ -475,4 +480,23 @@ async fn a_pod_that_never_listens_or_has_stopped_listening_gets_502() {
     drop((soon(listener.accept()).await.unwrap(), listener));
     expect(first, "HTTP/1.1 502").await;
     expect(site.send("POST", ""), "HTTP/1.1 502").await;
+}
+
+#[tokio::test]
+async fn a_new_pod_gets_writes_once_it_has_served() {
+    on_each_path(async |site| {
+        let [old, new] = [1, 2].map(|number| Pod::start(number, site.protocol));
+        site.set_arrived(vec![old.address], Instant::now() - Duration::from_secs(10));
+        // It stays new however slowly the test runs.
+        site.set_arrived(vec![old.address, new.address], Instant::now() + Duration::from_secs(3600));
+        for _ in 0..20 {
+            expect(site.send("POST", ""), "pod 1").await;
+        }
+
+        for method in ["GET", "POST"] {
+            soon(async { while !site.send(method, "").await.unwrap().contains("pod 2") {} }).await;
+        }
+        assert_eq!(new.seen(), ["GET ", "POST "]);
+    })
+    .await;
 }
