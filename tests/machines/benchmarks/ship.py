@@ -39,7 +39,8 @@ CMD ["sh", "app/start"]
 # It exits at once on SIGTERM, so that Docker waits for no grace period.
 START = "trap exit TERM\n{boot}\nhttpd -f -p 8080 -h /srv/app &\nwait\n"
 UPLOAD = '#!/bin/sh\ntouch "/uploads/$QUERY_STRING" && printf "Content-Length: 0\\r\\n\\r\\n"\n'
-BROKEN_BOOTS = ["exit 1", "sleep 1; exit 1", "sleep 9999 & wait", "exit 0", "if"]
+LISTEN_AND_CRASH = "httpd -f -p 8080 -h /srv/app & sleep 0.01; kill -STOP $!; sleep 1; exit 1"
+BROKEN_BOOTS = ["exit 1", LISTEN_AND_CRASH, "sleep 9999 & wait", "exit 0", "sleep 1; exit 1"]
 
 
 class Sample(NamedTuple):
@@ -169,6 +170,8 @@ class Comparison:
 
     def edits(self, title: str, app: App, files: int = 0) -> None:
         def edit(remote: Remote) -> Sample:
+            # Skiff keeps the previous version for a few seconds.
+            remote.compose(app.folder, "up", "--wait", "--no-build")
             app.edit()
             return measure(remote, app, "up", "-d", "--build", done_at=partial(app.served_at, remote))
 
@@ -200,9 +203,9 @@ class Comparison:
                 app.edit()
                 app.write("app/start", START.format(boot=broken.get(number, "sleep 0.3")))
                 if number in broken:
-                    remote.compose(app.folder, "up", "--build", "--wait", "--wait-timeout=3", check=False)
+                    remote.compose(app.folder, "up", "--build", "--wait", "--wait-timeout=8", check=False)
                 else:
-                    remote.compose(app.folder, "up", "-d", "--build")
+                    remote.compose(app.folder, "up", "--build", "--wait")
                     app.served_at(remote)
             visitors.wait_for_successes()
 

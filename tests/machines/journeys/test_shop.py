@@ -78,7 +78,8 @@ def test_a_shop_is_shipped_from_a_laptop_without_a_failed_request(bench):
         customers.wait_for_successes()
 
         shop.edit("settings.py", "Poster shop", "Broken shop")
-        shop.edit("web.py", "import hmac", "import hmac, payments")
+        # As in gunicorn, the import fails when the port is already open.
+        shop.edit("web.py", "server.serve_forever()", "threading.Event().wait(0.5); import payments")
         failed = shop.compose("up", "--build", check=False)
         assert failed.returncode == 1 and "No module named 'payments'" in failed.stderr, failed
         assert shop.request() == "Poster shop"
