@@ -135,7 +135,16 @@ pub async fn run(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<ExitCod
     outln!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
         outln!("export KUBECONFIG={}", plan.settings.data_dir().join("server/admin.kubeconfig").display());
-        skiff_restore::coverage::print_schedule(&server_options(&plan.config)?.backup, &name);
+        let server = server_options(&plan.config)?;
+        skiff_restore::coverage::print_schedule(&server.backup, &name);
+
+        let advertised = server.advertise.to_string();
+        let is_apart = plan.settings.get("node-ip").is_some_and(|list| list.split(',').all(|ip| ip != advertised));
+        if server.advertise_is_detected && is_apart {
+            eprintln!(
+                "other machines reach this server at {advertised}, not at its --node-ip; --advertise changes that"
+            );
+        }
     } else {
         eprintln!("backups cover this node's volumes and Compose folders only if a server has --backup-incremental");
     }
