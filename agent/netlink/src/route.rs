@@ -325,6 +325,24 @@ impl Rt {
         Ok(routes)
     }
 
+    /// The routing table that the rules select for this host's packets to `ip`. `None` if it is unreachable.
+    pub fn table_towards(&mut self, ip: IpAddr) -> Result<Option<u32>> {
+        const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+
+        let mut message = Message::new(libc::RTM_GETROUTE, 0);
+        message.raw(&[wire::family(ip), Cidr::host(ip).prefix(), 0, 0, 0, 0, 0, 0]);
+        message.raw(&RTM_F_LOOKUP_TABLE.to_ne_bytes()).address(libc::RTA_DST, ip);
+
+        let mut table = None;
+        let outcome = self.socket.query(&format!("find the route to {ip}"), message, |payload| {
+            table = wire::find(payload.get(12..).unwrap_or_default(), libc::RTA_TABLE).and_then(wire::number);
+        });
+        match outcome {
+            Err(error) if matches!(error.errno(), libc::EHOSTUNREACH | libc::ENETUNREACH) => Ok(None),
+            other => other.map(|()| table),
+        }
+    }
+
     /// Adds a route, or replaces the one to the same range.
     pub fn add_route(&mut self, route: &Route) -> Result<()> {
         self.socket.request(&format!("add a route to {}", route.to), route_message(libc::RTM_NEWROUTE, REPLACE, route))

@@ -65,6 +65,7 @@ pub mod peers;
 pub mod pod_probe;
 mod pods;
 pub mod policies;
+mod policy_routing;
 pub mod preflight;
 pub mod probe;
 pub mod program;

@@ -34,6 +34,7 @@ pub(super) fn route(agent: &'static Agent, dns: &NodeDns) -> Router {
         let (network, dns, dir) = &*node.lock().await;
         let mut faults = faults(&read(dir, &network.pods()));
         faults.extend(data_faults(dir));
+        faults.extend(network.diverted_routes());
         faults.extend(network.degraded_warning().map(str::to_owned));
         let dns_problems = dns.server.dns_problems();
         let advise = |message| format!("{message}; check /etc/resolv.conf, or set --dns-upstream");
@@ -57,7 +58,7 @@ pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
     // The problem list evaluates disks from separate measurements, and a missing controller is not an outage.
     let readings = HostReadings { blocks: (0, 0), files: (0, 0), ..read(dir, &network.pods()) };
     let readings = HostReadings { controllers: "cpu memory pids".into(), ..readings };
-    faults(&readings).into_iter().chain(data_faults(dir)).collect()
+    faults(&readings).into_iter().chain(data_faults(dir)).chain(network.diverted_routes()).collect()
 }
 
 /// Reports the pods that run without the AppArmor profile that they started with. Blocks.
