@@ -20,10 +20,12 @@ mod resolver;
 mod response_cache;
 mod server;
 mod service;
+mod split;
 pub mod upstream;
 pub mod zone;
 
 pub use resolver::Upstream;
 pub use server::Server;
+pub use split::split_upstreams;
 pub use upstream::host_upstreams;
 pub use zone::Zone;

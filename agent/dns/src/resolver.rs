@@ -40,6 +40,11 @@ impl Upstream {
     pub fn is_default(&self) -> bool {
         self.domain.is_root()
     }
+
+    /// Whether its domain includes that of `other`.
+    pub fn covers(&self, other: &Upstream) -> bool {
+        self.domain.zone_of(&other.domain)
+    }
 }
 
 impl From<SocketAddr> for Upstream {

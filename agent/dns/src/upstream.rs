@@ -12,6 +12,7 @@ use tokio::time::timeout;
 /// Timeout per upstream. A pod's stub resolver gives up after five seconds, so a second upstream must fit within that.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const DNS_PORT: u16 = 53;
+const HOST_CONF: &str = "/etc/resolv.conf";
 /// systemd-resolved lists the real resolvers here when `/etc/resolv.conf` contains only its stub.
 const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// The address of systemd-resolved's stub.
@@ -19,8 +20,16 @@ const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)
 
 /// The resolvers of this machine, except `own_ip` (the cluster DNS address). Empty when there are none.
 pub fn host_upstreams(own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
-    let read = |path| nameservers(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()), own_ip);
-    choose(read("/etc/resolv.conf"), || read(RESOLVED_CONF))
+    choose(read(HOST_CONF, own_ip), || read(RESOLVED_CONF, own_ip))
+}
+
+/// Whether this machine resolves its names through systemd-resolved.
+pub(crate) fn host_uses_stub() -> bool {
+    read(HOST_CONF, None).first() == Some(&STUB)
+}
+
+fn read(path: &str, own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
+    nameservers(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()), own_ip)
 }
 
 /// Loopback resolvers such as dnsmasq are usable, since this server runs in the host's network namespace. Only

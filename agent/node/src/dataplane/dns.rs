@@ -105,11 +105,15 @@ impl Dns {
     }
 }
 
-/// The resolvers of `--dns-upstream`, and the host's unless one of those covers all domains.
+/// The resolvers of `--dns-upstream`, and the host's for the domains that those do not cover.
 fn upstreams(configured: &[Upstream], own_ip: IpAddr) -> Vec<Upstream> {
     let mut upstreams = configured.to_vec();
     if !configured.iter().any(Upstream::is_default) {
-        upstreams.extend(skiff_dns::host_upstreams(Some(own_ip)).into_iter().map(Upstream::from));
+        let defaults = skiff_dns::host_upstreams(Some(own_ip));
+        let split = skiff_dns::split_upstreams(defaults.first().copied(), own_ip);
+
+        upstreams.extend(defaults.into_iter().map(Upstream::from));
+        upstreams.extend(split.into_iter().filter(|found| !configured.iter().any(|given| given.covers(found))));
     }
     upstreams
 }
