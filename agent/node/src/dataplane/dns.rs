@@ -2,7 +2,8 @@
 //!
 //! Linux allows no listener on one address while another program, such as dnsmasq, holds the same port on the wildcard
 //! address. DNS then listens on [`FALLBACK_PORT`], and nftables redirects port 53 there. It also moves there to let
-//! such a program start in a pod on the host's network.
+//! such a program start in a pod on the host's network. A file records the conflict, because Skiff may be the first to
+//! start at the next boot.
 
 use super::protocol::Config;
 use anyhow::Context as _;
@@ -12,6 +13,7 @@ use skiff_ingress::{Registration, Sockets};
 use skiff_network::dns_redirect::DnsRedirect;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -36,7 +38,25 @@ pub struct Dns {
 
 impl Dns {
     pub async fn start(config: &Config, sockets: &Sockets, zone: watch::Receiver<Arc<Zone>>) -> anyhow::Result<Dns> {
-        Dns::start_on(open(config.dns_ip, sockets).await?, config, sockets, zone)
+        let marker = config.host_resolver_marker.as_deref().map(Path::new);
+        // The port is in use if this process has inherited it, and `open` then finds it.
+        if marker.is_some_and(Path::exists)
+            && let Ok(bound) = bind(SocketAddr::new(config.dns_ip, FALLBACK_PORT))
+        {
+            match Dns::start_on(bound, config, sockets, zone.clone()) {
+                Ok(dns) => return Ok(dns),
+                Err(error) => tracing::warn!("cannot leave port {DNS_PORT} to the host's resolver: {error:#}"),
+            }
+        }
+
+        let dns = Dns::start_on(open(config.dns_ip, sockets).await?, config, sockets, zone)?;
+        if dns.redirect.is_some()
+            && let Some(marker) = marker
+            && let Err(error) = std::fs::write(marker, "")
+        {
+            tracing::warn!("cannot write {}, so DNS may take port {DNS_PORT} after a boot: {error}", marker.display());
+        }
+        Ok(dns)
     }
 
     /// Moves to [`FALLBACK_PORT`], unless DNS is there already.

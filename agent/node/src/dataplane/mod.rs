@@ -96,6 +96,7 @@ impl DataPlane {
             cluster_domain: welcome.cluster_domain.clone(),
             health_port: options.settings.proxy_health_port,
             dns_upstreams: options.network.dns_upstream.iter().map(ToString::to_string).collect(),
+            host_resolver_marker: link.dir().join("host-resolver").to_str().map(String::from),
             http_port: options.ingress.http,
             https_port: options.ingress.https,
             ingress: options.network.ingress.clone(),

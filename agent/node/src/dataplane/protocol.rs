@@ -49,6 +49,9 @@ pub struct Config {
     pub dns_ip: IpAddr,
     pub cluster_domain: String,
     pub dns_upstreams: Vec<String>,
+    /// The file that exists once the host's own resolver has needed port 53.
+    #[serde(default)]
+    pub host_resolver_marker: Option<String>,
     /// 0 for none.
     pub health_port: u16,
     pub http_port: Option<u16>,
