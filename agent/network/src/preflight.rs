@@ -8,11 +8,12 @@ use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Rt, VethEnd};
 use std::net::IpAddr;
 
-/// Creates a veth pair, Skiff's nftables rules and a VXLAN device. Needs root, and changes nothing on the host.
+/// Creates a veth pair, Skiff's nftables rules and, if needed, a VXLAN device. Needs root, and changes nothing on the
+/// host.
 ///
 /// # Errors
 /// The first feature that is missing, with the kernel module that provides it.
-pub fn kernel_support() -> Result<()> {
+pub fn kernel_support(needs_vxlan: bool) -> Result<()> {
     netns::inside_file(&netns::create()?, || {
         let mut rt = Rt::open()?;
         let node_ip = IpAddr::from([192, 0, 2, 1]);
@@ -44,8 +45,10 @@ pub fn kernel_support() -> Result<()> {
         ensure!(has_nftables, "NetworkPolicies and masquerading need nftables (modprobe nf_tables)");
         Network::start(config.clone())
             .context("Services need the modules nft_nat, nft_masq, nft_fib, nft_numgen and nft_reject")?;
-        peers::tunnel_device(&mut rt, &config, 1450)
-            .context("nodes in different subnets need VXLAN (modprobe vxlan)")?;
+        if needs_vxlan {
+            peers::tunnel_device(&mut rt, &config, 1450)
+                .context("nodes in different subnets need VXLAN (modprobe vxlan), or --overlay wireguard")?;
+        }
         Ok(())
     })?
 }

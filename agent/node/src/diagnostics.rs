@@ -144,7 +144,8 @@ fn faults(readings: &HostReadings) -> Vec<String> {
         .filter(|name| !readings.controllers.split([' ', ',', '\n']).any(|controller| controller == *name));
     let missing_controllers = missing_controllers.map(|name| {
         format!(
-            "the {name} cgroup controller is missing, so its limits are not enforced: boot with cgroup_enable={name}"
+            "the {name} cgroup controller is missing, so its limits are not enforced: boot with cgroup_enable={name} \
+             (in /boot/firmware/cmdline.txt on Raspberry Pi OS)"
         )
     });
     let disabled_forwarding = readings.disabled_sysctls.iter().map(|name| {

@@ -2,6 +2,7 @@
 //! behind.
 
 use anyhow::Context as _;
+use nix::errno::Errno;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sched::{CloneFlags, unshare};
 use skiff_operations::doctor::host::HostOptions;
@@ -18,6 +19,9 @@ const PORTS: [(&str, u16, &str); 4] = [
     ("tcp", LAYER_PORT, "use another --layer-port on all nodes"),
     ("udp", VXLAN_PORT, "VXLAN needs it; use --overlay wireguard instead"),
 ];
+
+const UNPRIVILEGED: &str = "this host: it is an unprivileged container (a user namespace), in which Skiff cannot run \
+                            pods reliably: use a virtual machine";
 
 /// What a server or an agent needs of the host.
 pub struct Needs {
@@ -60,7 +64,11 @@ pub fn check(options: &HostOptions, needs: &Needs, report: &mut DoctorReport) {
 
         if needs.runs_pods {
             check(&format!("overlayfs on {}", dir.display()), failure(overlay(dir)));
-            check("network namespaces, veth, nftables and VXLAN", failure(skiff_network::preflight::kernel_support()));
+            check("the system calls of Linux 5.12", failure(mount_calls()));
+
+            let [.., vxlan_port] = needs.ports;
+            let network = skiff_network::preflight::kernel_support(vxlan_port.is_some());
+            check("network namespaces, veth, nftables and VXLAN", failure(network));
         }
 
         let ports = PORTS.into_iter().zip(needs.ports);
@@ -70,6 +78,27 @@ pub fn check(options: &HostOptions, needs: &Needs, report: &mut DoctorReport) {
         check("running as root", vec!["Skiff needs root: run this command with sudo".into()]);
         report.untested.push("ranges, overlayfs, nftables and ports: these checks need root".into());
     }
+
+    if needs.runs_pods && fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_user_namespace(&map)) {
+        let findings = if report.faults.is_empty() { &mut report.warnings } else { &mut report.faults };
+        findings.push(UNPRIVILEGED.into());
+    }
+}
+
+/// The initial namespace maps all IDs to themselves (user_namespaces(7)).
+fn is_user_namespace(uid_map: &str) -> bool {
+    !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
+/// Tries the newest system call that containers need. The kernel's version would not show a backport.
+fn mount_calls() -> anyhow::Result<()> {
+    // SAFETY: the kernel rejects the size of zero before it reads any pointer.
+    let result = unsafe { libc::syscall(libc::SYS_mount_setattr, -1_isize, 0_usize, 0_usize, 0_usize, 0_usize) };
+    anyhow::ensure!(
+        Errno::result(result) != Err(Errno::ENOSYS),
+        "the kernel lacks mount_setattr, so no container can start: install Linux 5.12 or later"
+    );
+    Ok(())
 }
 
 /// Mounts an overlay on the filesystem of `dir`, in a private mount namespace.
@@ -140,6 +169,13 @@ fn is_skiff(command: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partial_id_map_is_a_user_namespace() {
+        for (map, expected) in [("   0   0 4294967295\n", false), ("0 100000 65536\n", true), ("0 0 65536\n", true)] {
+            assert_eq!(is_user_namespace(map), expected, "{map}");
+        }
+    }
 
     #[test]
     fn only_listening_sockets_hold_a_port() {
