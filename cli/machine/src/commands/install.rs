@@ -3,6 +3,7 @@
 use crate::flags::service::{AgentArgs, ServerArgs};
 use crate::installation::membership::{self, Membership};
 use crate::installation::plan::{FileChange, Plan, RUNNING_BINARY};
+use crate::installation::sudo_link;
 use crate::preflight::{self, Needs};
 use crate::service::health;
 use crate::service::settings::{FLAGS, Settings, server_options};
@@ -209,6 +210,9 @@ fn apply(plan: &Plan, progress: ProgressArgs) -> anyhow::Result<()> {
         let copy =
             |file: &mut File| io::copy(&mut File::open(RUNNING_BINARY)?, file).map(|size| step.bytes().inc(size));
         replace(BINARY.as_ref(), 0o755, copy)?;
+    }
+    if plan.links_binary {
+        sudo_link::create();
     }
 
     for FileChange { path, after, mode, .. } in &plan.files {

@@ -6,6 +6,7 @@
 use crate::installation::data::Data;
 use crate::installation::membership::{self, Departure};
 use crate::installation::mounts::{Remover, remove_if_empty};
+use crate::installation::sudo_link;
 use crate::local_cluster;
 use crate::service::data_location::drop_in_path;
 use crate::service::settings::Settings;
@@ -269,6 +270,7 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
     files.extend(Role::ALL.map(Role::env_file));
     files.extend([DEFAULT_PATH, "/usr/local/bin/.skiff.upgrade", "/usr/bin/.skiff.upgrade"].map(PathBuf::from));
     if !has_local_cluster {
+        files.extend(sudo_link::is_installed().then(|| PathBuf::from(sudo_link::LINK)));
         files.extend(["/run/skiff-user-ranges", BINARY].map(PathBuf::from));
         remove_if_empty("/run/skiff-storage".as_ref());
     }

@@ -4,3 +4,4 @@ pub mod data;
 pub mod membership;
 pub mod mounts;
 pub mod plan;
+pub mod sudo_link;

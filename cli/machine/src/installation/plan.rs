@@ -1,5 +1,6 @@
 //! Decides what `skiff install` changes on this machine. Nothing here changes anything.
 
+use super::sudo_link;
 use crate::service::data_location;
 use crate::service::settings::{FLAGS, Settings, env_keys, read, validate};
 use crate::service::systemd::{self, SHUTDOWN_UNIT, UNITS, Unit};
@@ -29,6 +30,7 @@ pub struct Plan {
     /// The service before the installation.
     pub unit: Unit,
     pub copies_binary: bool,
+    pub links_binary: bool,
     pub files: Vec<FileChange>,
     pub enable: Vec<&'static str>,
     /// The units to start or restart.
@@ -79,12 +81,14 @@ impl Plan {
         }
 
         let copies_binary = !is_package && !is_same_file(RUNNING_BINARY.as_ref(), BINARY.as_ref());
-        Ok(Plan { settings, config, unit, copies_binary, files, enable, start })
+        let links_binary = !is_package && sudo_link::is_missing();
+        Ok(Plan { settings, config, unit, copies_binary, links_binary, files, enable, start })
     }
 
     /// One line for each change.
     pub fn describe(&self) -> Vec<String> {
         let mut lines = Vec::from_iter(self.copies_binary.then(|| format!("install {BINARY}")));
+        lines.extend(self.links_binary.then(|| format!("link {} to {BINARY}", sudo_link::LINK)));
         for file in &self.files {
             lines.push(format!("{} {}", if file.after.is_some() { "write" } else { "remove" }, file.path.display()));
         }
