@@ -1,6 +1,7 @@
 //! `skiff install`: applies a plan, and waits until the machine is ready.
 
 use crate::flags::service::{AgentArgs, ServerArgs};
+use crate::installation::local_names;
 use crate::installation::membership::{self, Membership};
 use crate::installation::plan::{FileChange, Plan, RUNNING_BINARY};
 use crate::installation::sudo_link;
@@ -102,7 +103,7 @@ pub async fn run(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<ExitCod
 
     let matches = root.subcommand().and_then(|(_, install)| install.subcommand_matches(role.name())).unwrap_or(root);
     let _lock = systemd::lock()?;
-    let plan = Plan::new(role, FLAGS.given_keys(role, matches)?)?;
+    let plan = Plan::new(role, local_names::resolve(FLAGS.given_keys(role, matches)?).await)?;
     let changes = plan.describe();
 
     if !options.skip_preflight && !changes.is_empty() {
