@@ -9,7 +9,7 @@ use skiff_types::keys::NO_RULE;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -18,6 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Some applications compile their pages on the first request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The PROXY protocol's header for a connection that is not relayed.
+const PROXY_HEADER: &[u8] = b"PROXY UNKNOWN\r\n";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
@@ -38,14 +40,17 @@ pub async fn get(url: &Uri, address: IpAddr, wait_max: Duration) -> Reply {
     };
 
     let exchange = async {
-        if !is_secure {
-            return send(tcp, url).await;
+        let direct = get_over(tcp, url).await;
+        if direct.is_ok() {
+            return direct;
         }
 
-        // A private CA is unknown here. The servers check that the certificate has not expired.
-        let connector = TlsConnector::from(Arc::new(skiff_identity::insecure_client(None)?));
-        let name = url.host().unwrap_or_default().to_owned().try_into()?;
-        send(connector.connect(name, tcp).await.context("the TLS handshake failed")?, url).await
+        // The proxy closes a connection without the header if this machine is in a load balancer's network. If it
+        // expects no header, it takes one for a bad request.
+        match get_with_header(url, (address, port)).await {
+            Ok(Reply::Served(StatusCode::BAD_REQUEST)) | Err(_) => direct,
+            reply => reply,
+        }
     };
 
     let limit = RESPONSE_TIMEOUT.min(wait_max);
@@ -54,6 +59,23 @@ pub async fn get(url: &Uri, address: IpAddr, wait_max: Duration) -> Reply {
         Ok(Err(error)) => Reply::Failed(format!("{error:#}")),
         Err(_) => Reply::Failed(format!("no response within {limit:?}")),
     }
+}
+
+async fn get_with_header(url: &Uri, address: (IpAddr, u16)) -> anyhow::Result<Reply> {
+    let mut tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    tcp.write_all(PROXY_HEADER).await?;
+    get_over(tcp, url).await
+}
+
+async fn get_over(tcp: TcpStream, url: &Uri) -> anyhow::Result<Reply> {
+    if url.scheme_str() != Some("https") {
+        return send(tcp, url).await;
+    }
+
+    // A private CA is unknown here. The servers check that the certificate has not expired.
+    let connector = TlsConnector::from(Arc::new(skiff_identity::insecure_client(None)?));
+    let name = url.host().unwrap_or_default().to_owned().try_into()?;
+    send(connector.connect(name, tcp).await.context("the TLS handshake failed")?, url).await
 }
 
 async fn send(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, url: &Uri) -> anyhow::Result<Reply> {
