@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// `"true"` on an Ingress, Gateway or ListenerSet requests certificates for its Secrets. On a Secret it permits the
 /// write.
 pub const ANNOTATION: &str = "ingress.skiff.dev/acme";
+pub const NO_WILDCARDS: &str = "HTTP-01 can only validate individual hosts; list each host without a wildcard";
 
 /// The Secret with the key authorizations that nodes serve for challenges.
 pub fn challenges() -> Key {
@@ -23,6 +24,8 @@ pub fn challenges() -> Key {
 #[derive(Debug, Default)]
 pub struct CertificateRequest {
     pub hosts: BTreeSet<String>,
+    /// Left out of `hosts`, because HTTP-01 cannot validate them.
+    pub wildcards: BTreeSet<String>,
     /// One warning per requesting object, with the message still empty.
     pub notes: Vec<EventNote>,
     pub rejection: Option<String>,
@@ -35,14 +38,19 @@ impl CertificateRequest {
         if self.notes.iter().all(|note| note.uid != requester.uid) {
             self.notes.push(EventNote::warning(requester, kind, "CertificateFailed", String::new()));
         }
+        if host.starts_with('*') {
+            self.wildcards.insert(host.into());
+            return;
+        }
+
         self.hosts.insert(host.into());
         self.rejection = self.rejection.take().or_else(|| check_host(host, &requester.key.namespace, owners));
     }
 }
 
 fn check_host(host: &str, namespace: &str, owners: &Owners<'_>) -> Option<String> {
-    if host.is_empty() || host.starts_with('*') {
-        return Some("HTTP-01 can only validate individual hosts; list each host without a wildcard".into());
+    if host.is_empty() {
+        return Some(NO_WILDCARDS.into());
     }
     match owners.owner(host) {
         None => Some(format!("no rule serves {host}; add a rule for it")),
@@ -104,6 +112,10 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
         add_gateway_requests(&mut requests, gateway, &owners, has_http);
     }
 
+    for request in requests.values_mut().filter(|request| request.hosts.is_empty() && !request.wildcards.is_empty()) {
+        request.hosts = std::mem::take(&mut request.wildcards);
+        request.rejection = Some(NO_WILDCARDS.into());
+    }
     for (_, request) in requests.iter_mut().filter(|(key, _)| key.name.is_empty()) {
         request.rejection = Some("its tls must name a Secret in the same namespace, which is then created".into());
     }

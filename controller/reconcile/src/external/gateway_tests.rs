@@ -330,6 +330,22 @@ fn certificate_goes_to_first_host_claimant() {
 }
 
 #[test]
+fn a_wildcard_does_not_cost_its_sibling_the_certificate() {
+    for (hosts, ordered, is_rejected) in [(json!(["a.x", "*.a.x"]), "a.x", false), (json!(["*.a.x"]), "*.a.x", true)] {
+        let mut world = world();
+        let spec = json!({"rules": [{"host": "a.x"}, {"host": "*.a.x"}], "tls": [{"hosts": hosts, "secretName": "s"}]});
+        let metadata = json!({"annotations": {"ingress.skiff.dev/acme": "true"}});
+        for object in own_ingress(json!({"metadata": metadata, "spec": spec})) {
+            world.put(object);
+        }
+
+        let (_, request) = acme::certificate_requests(&world.view).pop_first().unwrap();
+        assert_eq!(request.rejection.is_some(), is_rejected, "{ordered}");
+        assert_eq!(Vec::from_iter(request.hosts), [ordered]);
+    }
+}
+
+#[test]
 fn node_report_affects_only_its_own_address() {
     let mut world = world();
     for (n, ports) in [(2, "80, 443, 81; no usable certificate is in d/tls"), (3, "80")] {

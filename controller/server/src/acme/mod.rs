@@ -161,10 +161,16 @@ impl AcmeController {
         }
 
         let secret = view.secrets.get(key).map(|secret| &secret.identity.resource_version);
-        hex::encode(&Sha256::digest(format!("{:?}", (&request.hosts, &request.rejection, config, secret)))[..16])
+        let hosts = &request.hosts | &request.wildcards;
+        hex::encode(&Sha256::digest(format!("{:?}", (hosts, &request.rejection, config, secret)))[..16])
     }
 
     async fn reconcile(&mut self, key: &Key, request: &CertificateRequest, situation: String) {
+        if !request.wildcards.is_empty() {
+            let message = format!("the certificate leaves out {:?}: {}", request.wildcards, acme::NO_WILDCARDS);
+            self.record_events(key, request, true, &message).await;
+        }
+
         let mut attempt = Attempt { situation, severity: Severity::Local, expiry: None };
         let error = match self.ensure_certificate(key, request, &mut attempt).await {
             Ok(Some(next_check)) => return self.limiter.rest(key, attempt, next_check),
