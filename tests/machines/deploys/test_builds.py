@@ -213,6 +213,9 @@ def test_the_choice_of_nodes(bench):
     assert f"linux/{own} on the node s1" in output and "linux/s390x on the node a1" in output
     team.kubectl("run", "check", f"--image={team.image}", "--", "sleep", "600")
     team.kubectl("wait", "--for=condition=Ready", "pod/check")
+    server = team.cluster["s1"]
+    assert f"only on the {own} nodes" in server.skiff("build", "--push", "-t", "local:1", team.dir).stderr
+    server.skiff("run", "--network=none", "--rm", "--pull=never", "--data-dir=/var/lib/skiff/build", "local:1", "true")
     team.kubectl("label", "node", "a1", "--overwrite", f"kubernetes.io/arch={own}")
 
     with team.endless_build() as process:

@@ -2,6 +2,8 @@
 
 use crate::machine::Machine;
 use anyhow::ensure;
+use skiff_client::Selector;
+use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_console::signals::interrupted;
 use skiff_operations::builds::remote::{self, OldCluster};
 use skiff_operations::builds::{git, report};
@@ -22,8 +24,18 @@ pub async fn run(mut args: BuildArgs, machine: &dyn Machine) -> anyhow::Result<E
     );
 
     let _checkout = git::check_out(&mut args).await?;
-    if may_build_here && !is_for_other_nodes(&args).await {
-        return machine.build_image(args).await;
+    if may_build_here {
+        let own = skiff_oci::spec::architecture();
+        let fit = Fit::of(own, &target_architectures(&args).await);
+        if fit == Fit::Partial {
+            eprintln!(
+                "warning: the image will run only on the {own} nodes; to build for all nodes, use `skiff build \
+                 --remote` or `skiff compose --remote-build`"
+            );
+        }
+        if fit != Fit::Nowhere {
+            return machine.build_image(args).await;
+        }
     }
 
     let api = args.cluster.api()?;
@@ -43,11 +55,50 @@ pub async fn run(mut args: BuildArgs, machine: &dyn Machine) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether an image from this machine would not run on every node. The push reports a missing cluster.
-async fn is_for_other_nodes(args: &BuildArgs) -> bool {
-    if args.platform.is_some() || !args.suits_a_node() {
-        return false;
+/// On which nodes an image from this machine would run.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fit {
+    Everywhere,
+    /// The build stays on this machine, whose images it may need and has to add to.
+    Partial,
+    Nowhere,
+}
+
+impl Fit {
+    fn of(own: &str, nodes: &[String]) -> Fit {
+        match nodes.iter().filter(|node| node.as_str() == own).count() {
+            count if count == nodes.len() => Fit::Everywhere,
+            0 => Fit::Nowhere,
+            _ => Fit::Partial,
+        }
     }
-    let Ok(api) = args.cluster.api() else { return false };
-    remote::has_other_architecture(&api).await
+}
+
+/// That of each node, if the image is meant for them and the user may list them. The push reports a missing cluster.
+async fn target_architectures(args: &BuildArgs) -> Vec<String> {
+    if args.platform.is_some() || !args.suits_a_node() {
+        return Vec::new();
+    }
+
+    let Ok(api) = args.cluster.api() else { return Vec::new() };
+    let Ok(nodes) = api.all::<Node>().list(&Selector::ALL).await else { return Vec::new() };
+    nodes.iter().filter_map(|node| node.label("kubernetes.io/arch")).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_image_is_of_use_if_any_node_can_run_it() {
+        for (nodes, expected) in [
+            ("", Fit::Everywhere),
+            ("amd64 amd64", Fit::Everywhere),
+            ("arm64 amd64", Fit::Partial),
+            ("arm64 s390x", Fit::Nowhere),
+        ] {
+            let architectures: Vec<_> = nodes.split_whitespace().map(str::to_owned).collect();
+            assert_eq!(Fit::of("amd64", &architectures), expected, "{nodes}");
+        }
+    }
 }
