@@ -16,6 +16,35 @@ use std::time::{Duration, Instant};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a quota may still count the pod of the previous build, or a new namespace may lack its ServiceAccount.
+const ADMISSION_DELAY: Duration = Duration::from_millis(500);
+
+/// What may get a rejected pod admitted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Remedy {
+    Wait,
+    /// A label, the cluster's default or a policy may forbid root, and only admission knows them all.
+    Restrict,
+}
+
+impl Remedy {
+    /// Each is tried once.
+    fn of(status: &Status, tried: &[Remedy]) -> Option<Remedy> {
+        let message = status.message.as_str();
+        let is_from_policy = ["violates PodSecurity", "ValidatingAdmissionPolicy '", "denied the request"]
+            .into_iter()
+            .any(|words| message.contains(words));
+
+        let remedy = match status.code {
+            400..=499 if is_from_policy => Remedy::Restrict,
+            403 if message.contains("exceeded quota: ") || message.contains("looking up service account") => {
+                Remedy::Wait
+            }
+            _ => return None,
+        };
+        (!tried.contains(&remedy)).then_some(remedy)
+    }
+}
 
 fn kind(group: &str, resource: &str) -> anyhow::Result<Arc<skiff_api::Kind>> {
     skiff_api::kinds::by_resource(group, "v1", resource).with_context(|| format!("{resource} are not served"))
@@ -108,20 +137,23 @@ impl<'a> Pods<'a> {
     async fn create(&self, node: &str) -> anyhow::Result<BuildPod> {
         let pods = kind("", "pods")?;
         let namespace = meta::name(&self.namespace);
-        let pod = manifest::pod(&self.resources, self.timeout_seconds, node);
+        let mut pod = manifest::pod(&self.resources, self.timeout_seconds, node);
 
-        // A label, the cluster's default or a policy may forbid root, and only admission knows them all.
-        let created = match self.as_user.create(&pods, namespace, pod.clone()).await {
-            Err(status) if matches!(status.code, 400 | 403 | 422) => {
-                let again = self.as_user.dry_run_create(self.as_user.user().clone(), &pods, namespace, pod.clone());
-                // A quota may have had no room only for a moment.
-                let pod = if again.await.is_ok() { pod } else { manifest::restricted(pod) };
-                self.as_user.create(&pods, namespace, pod).await
+        let mut tried = Vec::new();
+        let object = loop {
+            let status = match self.as_user.create(&pods, namespace, pod.clone()).await {
+                Ok(object) => break object,
+                Err(status) => status,
+            };
+
+            let Some(remedy) = Remedy::of(&status, &tried) else { return Err(failed(status)) };
+            match remedy {
+                Remedy::Wait => tokio::time::sleep(ADMISSION_DELAY).await,
+                Remedy::Restrict => pod = manifest::restricted(pod),
             }
-            created => created,
+            tried.push(remedy);
         };
 
-        let object = created.map_err(failed)?;
         let path =
             ["/builds", namespace, meta::uid(&self.namespace), meta::name(&object), meta::uid(&object)].join("/");
         Ok(BuildPod { client: self.as_server.clone(), object, node: node.into(), path })
@@ -177,5 +209,31 @@ async fn delete(client: &Client, pod: &Value) -> anyhow::Result<()> {
     match client.delete(&*kind("", "pods")?, meta::namespace(pod), meta::name(pod), &options).await {
         Err(status) if status.code != 404 => Err(failed(status)),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Remedy::{Restrict, Wait};
+
+    #[test]
+    fn only_a_policy_takes_root_from_a_build() {
+        for (code, cause, tried, expected) in [
+            (403, "violates PodSecurity \"restricted:latest\"", None, Some(Restrict)),
+            (403, "violates PodSecurity \"restricted:latest\"", Some(Restrict), None),
+            (422, "ValidatingAdmissionPolicy 'a' with binding 'b' denied request: root", None, Some(Restrict)),
+            (400, "admission webhook \"a.example\" denied the request: root", None, Some(Restrict)),
+            (503, "admission webhook \"a.example\" denied the request: busy", None, None),
+            (403, "exceeded quota: q, requested: pods=1", None, Some(Wait)),
+            (403, "exceeded quota: q, requested: pods=1", Some(Restrict), Some(Wait)),
+            (403, "exceeded quota: q, requested: pods=1", Some(Wait), None),
+            (403, "failed quota: q: must specify limits.cpu", None, None),
+            (403, "error looking up service account shop/default", None, Some(Wait)),
+            (403, "User \"ann\" cannot create resource \"pods\"", None, None),
+        ] {
+            let status = Status::failure(code, "", format!("pods \"build-a\" is forbidden: {cause}"));
+            assert_eq!(Remedy::of(&status, &Vec::from_iter(tried)), expected, "{cause} after {tried:?}");
+        }
     }
 }
