@@ -52,7 +52,7 @@ pub fn check(context: &mut Context<'_>) {
     for (name, usages) in usages {
         let Some(now) = usages.iter().map(|usage| usage.references[name]).max() else { continue };
         let recorded = context.result.record.variables.insert(name.clone(), now);
-        let before = recorded.or_else(|| usages.iter().find_map(|usage| presumed_source(usage, &settings.deployed)));
+        let before = recorded.or_else(|| usages.iter().find_map(|usage| presumed_source(context, usage)));
         let Some(before) = before else { continue };
 
         match verdict(before, now, project.has_env_file) {
@@ -81,17 +81,23 @@ fn is_converted(context: &Context<'_>, usage: &Usage) -> bool {
 }
 
 /// The likely source of a value that runs, and that `usage` would change.
-fn presumed_source(usage: &Usage, deployed: &[Value]) -> Option<Lookup> {
+fn presumed_source(context: &Context<'_>, usage: &Usage) -> Option<Lookup> {
     let service = dns_label(usage.service()?);
-    let live = deployed.iter().flat_map(containers).find(|container| container["name"] == service.as_str())?;
+    let is_own = |container: &&Value| container["name"] == service.as_str();
+    let live = context.settings.deployed.iter().flat_map(containers).find(is_own)?;
+    // A later file may have replaced the value that has the variable.
+    let wanted = context.result.objects().flat_map(containers).find(is_own)?;
     let text = literal(&usage.text);
 
     let is_changed = match usage.path.get(2)?.as_str() {
         // A path with a name stands for an entry that the running copy has.
         "env_file" => usage.references.contains_key(usage.key()),
         "environment" => meta::list_at(live, &["env"]).iter().any(|entry| {
-            entry["name"] == usage.key() && !["", text.as_str()].contains(&meta::str_at(entry, &["value"]))
+            entry["name"] == usage.key()
+                && !["", text.as_str()].contains(&meta::str_at(entry, &["value"]))
+                && !meta::list_at(wanted, &["env"]).contains(entry)
         }),
+        "command" | "entrypoint" if live["command"] == wanted["command"] && live["args"] == wanted["args"] => false,
         "command" | "entrypoint" => {
             let running = ["command", "args"].map(|key| meta::list_at(live, &[key])).concat();
             let is_running = |word: &String| running.contains(&literal(word).into());

@@ -783,3 +783,15 @@ fn a_running_value_is_not_blanked_although_the_record_lacks_its_variable() {
         }
     }
 }
+
+#[test]
+fn a_variable_that_an_override_replaces_is_not_missed() {
+    let files: [(_, &[u8]); 2] = [
+        ("compose.yaml", b"services: {a: {image: i, environment: ['KEY=${KEY}'], command: 'serve ${MODE}'}}"),
+        ("compose.override.yaml", b"services: {a: {environment: [KEY=1], command: work}}"),
+    ];
+    let deployed = vec![object(&project(&files, None).unwrap(), "Deployment", "a").clone()];
+
+    let second = with_settings(&files, Settings { deployed, ..Settings::default() }).unwrap();
+    assert!(second.missing.is_empty(), "{:?}", second.missing);
+}

@@ -178,6 +178,8 @@ impl Inspection<'_> {
             Step::Copy => name.clone(),
         };
         let failure = match copies::store(objects, &reference).await {
+            // The server may describe another platform than the node did, which would replace the pods.
+            Ok(_) if self.step == Step::CopyRecorded => return Ok(Some(self.recorded.clone())),
             Ok(found) => return Ok(Some(self.keep_if_same(found))),
             Err(error) => format!("{error:#}").one_line(),
         };

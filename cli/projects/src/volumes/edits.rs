@@ -115,6 +115,7 @@ impl Mount<'_> {
         };
 
         state.note_fetched(local, &volume);
+        state.note_deleted(local, &volume);
         let names = match state.decide(local, &volume, self.source.is_dir()) {
             Decision::Copy(names) => names,
             Decision::Keep(name) => {

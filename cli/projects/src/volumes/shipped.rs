@@ -66,6 +66,13 @@ impl Shipped {
         }
     }
 
+    /// If nothing is known of the volume's past, a service may have deleted the files that it lacks.
+    pub fn note_deleted(&mut self, local: &Files, volume: &Files) {
+        if self.seen.is_empty() {
+            self.copied.extend(local.clone().into_iter().filter(|(name, _)| !volume.contains_key(name)));
+        }
+    }
+
     /// Copies all edits or none, because the files of a database only work together.
     pub fn decide<'f>(&self, local: &'f Files, volume: &Files, is_folder: bool) -> Decision<'f> {
         let is_unwritten = |name: &String| {
@@ -168,6 +175,16 @@ mod tests {
 
         let database = Shipped::of(files("a#1"));
         assert_eq!(database.decide(&files("a#2"), &files("a#1"), false), Decision::Keep("a"));
+    }
+
+    #[test]
+    fn a_volume_of_an_earlier_release_gets_no_deleted_file_back() {
+        let mut shipped = Shipped::default();
+        shipped.note_deleted(&files("a1 b1"), &files("a1"));
+        assert_eq!(shipped.decide(&files("a1 b1"), &files("a1"), true), Decision::Keep("b"));
+
+        shipped.seen = files("a1 b1");
+        assert_eq!(shipped.decide(&files("a2 b1"), &files("a1"), true), Decision::Copy(vec!["a"]));
     }
 
     #[test]
