@@ -46,13 +46,14 @@ def test_a_step_runs_once_for_each_version_while_the_site_serves(bench):
 
     with Traffic(bench.pid, lambda: page(cluster)) as visitors:
         first = running(project)
-        project("up", "--scale", "web=2")
+        project("up", "--scale", "web=2", "--timeout=1")
         assert first < running(project)
         assert len({project("exec", f"--index={index}", "web", "hostname").stdout for index in (1, 2)}) == 2
 
         project.services["web"] = web("bad", **keys)
         failed = project("up", check=False)
         assert failed.returncode == 1 and "step bad" in failed.stderr, failed
+        assert "has not succeeded" in failed.stderr and "is deployed" not in failed.stderr
         assert first < running(project)
 
         project.services["web"] = web("2", **keys)
@@ -127,6 +128,14 @@ def test_steps_follow_the_everyday_commands(bench):
     assert "previous objects are restored" in project("up", "--atomic", check=False).stderr
     project.services["web"] = app("3", pre_start=[step("true")], **alone)
     assert "stopping web" in project("up").stderr
+
+    # The step that a rollback has left does not share the data either.
+    project.services["web"] = app("4", pre_start=[step("true")], **alone)
+    project("up")
+    project("rollback")
+    project.services["web"] = app("3", pre_start=[step("true")], **alone)
+    assert "stopping web" in project("up").stderr
+    assert project.sh("web", "echo $V") == "3"
 
     project.services["web"] = app("3", **keys)
     project("up")

@@ -46,7 +46,9 @@ impl Deployment<'_> {
         let objects = self.objects;
         let mut journal = Journal::default();
         let is_written = |object: &&Value| {
-            self.plan.changes(*object) || self.survey.find_workload(*object).is_some_and(Workload::is_stopped)
+            self.plan.changes(*object)
+                || self.stops_for_step(object)
+                || self.survey.find_workload(*object).is_some_and(Workload::is_stopped)
         };
         for object in self.conversion.objects().filter(is_written).chain(&self.plan.stale) {
             let mut before = objects.get(object).await.map_err(anyhow::Error::from)?;
@@ -113,7 +115,7 @@ impl Deployment<'_> {
         let parts: Vec<_> = self.plan.stale.iter().filter(|object| !object.is_workload()).cloned().collect();
         let mut stopping = self.plan.yielding.clone();
         if self.changes.timeout.is_some() {
-            let changed = self.workloads.iter().filter(|workload| self.plan.changes(*workload));
+            let changed = self.workloads.iter().filter(|workload| self.ends_all_pods(workload));
             stopping =
                 changed.filter_map(|workload| self.survey.find_workload(workload)).chain(&workloads).cloned().collect();
         }
@@ -174,7 +176,7 @@ impl Deployment<'_> {
             }
 
             let live = match (self.survey.find(object), wanted.as_ref().zip(before)) {
-                (Some(live), _) if !self.plan.changes(object) => live.clone(),
+                (Some(live), _) if !self.plan.changes(object) && !self.stops_for_step(object) => live.clone(),
                 (_, Some((wanted, before))) if update::inherits_files(wanted, before, rollout.avoids_downtime()) => {
                     previous_nodes::record(objects, before, pods).await?;
                     lifecycle::halt(objects, std::slice::from_ref(before), None, self.waiting).await?;
@@ -211,10 +213,26 @@ impl Deployment<'_> {
             && self.survey.find_workload(wanted).is_none_or(|live| update::replaces_pods(wanted, live))
     }
 
+    /// A run of a job keeps its version, and scaling or a new strategy keeps the pods.
+    fn ends_all_pods(&self, wanted: &Workload) -> bool {
+        !wanted.is_scheduled() && (self.renews(wanted) || (self.plan.changes(wanted) && wanted.is_scaled_to_zero()))
+    }
+
     /// The running version of a service that gets a new one.
     fn outgoing(&self, service: &Service) -> Option<&Workload> {
         let wanted = Workload::of(service).filter(|wanted| self.renews(wanted) && !wanted.is_scaled_to_zero())?;
         self.survey.find_workload(&wanted).filter(|live| !live.is_scaled_to_zero())
+    }
+
+    /// Whether the object is a workload that must leave its data to a step. After a rollback, a step runs although its
+    /// service does not change.
+    fn stops_for_step(&self, object: &Value) -> bool {
+        let name = object.service();
+        let will_run = |step: &Workload| step.part_of() == Some(name) && self.plan.changes(step);
+
+        object.is_workload()
+            && self.conversion.services.iter().any(|service| service.name == name && service.stops_for_steps)
+            && self.workloads.iter().any(|step| will_run(step) && !step.is_stopped())
     }
 
     /// Announces that a service stops for its update, or stops the one whose data a step is about to use.
@@ -229,7 +247,10 @@ impl Deployment<'_> {
         }
 
         let owner = self.conversion.services.iter().find(|other| service.part_of.as_ref() == Some(&other.name));
-        if let Some(live) = owner.filter(|owner| owner.stops_for_steps).and_then(|owner| self.outgoing(owner)) {
+        if let Some(wanted) = owner.and_then(|owner| owner.objects.last())
+            && self.stops_for_step(wanted)
+            && let Some(live) = self.survey.find_workload(wanted).filter(|live| !live.is_scaled_to_zero())
+        {
             lifecycle::halt(self.objects, std::slice::from_ref(live), None, self.waiting).await?;
         }
         Ok(())

@@ -203,11 +203,12 @@ impl Releases {
             return error;
         }
 
-        anyhow!(
-            "{error:#}\nrelease {} is deployed; `skiff compose rollback` returns to {}",
-            failed.number,
-            target.number
-        )
+        // A failed step or dependency keeps the later services at their previous version.
+        let state = match failed.outcome {
+            Outcome::Applied => "is deployed",
+            _ => "has not succeeded, and may be only partly applied",
+        };
+        anyhow!("{error:#}\nrelease {} {state}; `skiff compose rollback` returns to {}", failed.number, target.number)
     }
 
     /// `selected` has the services that the command has deployed, unless those are all.
