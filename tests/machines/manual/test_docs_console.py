@@ -361,6 +361,19 @@ def images(reader):
     reader.run_remaining(s1)
 
 
+@procedure("tasks/building")
+def building(reader):
+    s1 = reader.server()
+    save(s1, "shop/Dockerfile", "FROM nginx")
+    save(s1, "shop/compose.yaml", "services: {web: {build: .}}")
+    reader.type(s1, f"cd shop\n{reader.take('skiff compose up --build')}cd")
+
+    choice = reader.take("skiff.dev/builder=true")
+    reader.run_remaining(s1)
+    reader.values |= {"node big": "node s1 --overwrite", "node db": "node s1 --overwrite"}
+    reader.type(s1, choice)
+
+
 @procedure("tasks/containers")
 def containers(reader):
     reader.run(reader.machine("laptop"), "skiff run -d", keys="exit\n")
