@@ -13,6 +13,8 @@ use std::net::IpAddr;
 pub const KEY: &str = "x-skiff";
 /// On an Ingress whose host `up` requests before it reports success: its service, which may be in another's pod.
 pub const SITE_ANNOTATION: &str = "compose.skiff.dev/site";
+/// `"true"` on an Ingress makes the servers order its certificate.
+pub const ACME_ANNOTATION: &str = "ingress.skiff.dev/acme";
 const HTTP_PORT: u16 = 80;
 /// Source: RFC 1035, section 2.3.4.
 const HOST_BYTES_MAX: usize = 253;
@@ -167,7 +169,7 @@ fn ingress(context: &Context<'_>, service: &str, backend: &str, host: &str, has_
         ingress["spec"]["tls"] = json!([{"hosts": [host], "secretName": dns_label(&format!("{host}-tls"))}]);
     }
     if has_tls && context.settings.acme != Acme::Absent {
-        meta::set_annotation(&mut ingress, "ingress.skiff.dev/acme", "true");
+        meta::set_annotation(&mut ingress, ACME_ANNOTATION, "true");
     }
     ingress
 }

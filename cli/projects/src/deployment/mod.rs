@@ -159,7 +159,8 @@ impl Deployment<'_> {
         }
 
         interference::ensure_none(self.objects, applied).await?;
-        sites::until_served(self.objects, &self.conversion, self.waiting).await
+        let is_unchanged = |site: &Value| !self.plan.changes(site) && self.survey.find(site).is_some();
+        sites::until_served(self.objects, &self.conversion, self.waiting, is_unchanged).await
     }
 
     fn outcome(&self, rollout: Rollout, result: &Result<Vec<String>, DeployError>) -> Outcome {

@@ -1,5 +1,6 @@
 //! A project's host names: their URLs, the checks before a deployment, and the request after it.
 
+mod certificate;
 mod claims;
 mod ingress;
 mod request;

@@ -3,6 +3,7 @@
 //! A response alone proves too little, because it may come from another namespace that owns the host. The servers'
 //! list of problems knows that, and gives the cause of a failure.
 
+use super::certificate;
 use super::ingress::{IngressExt as _, service_of_site};
 use super::request::{self, Reply};
 use super::urls::{ingress_ports, url};
@@ -14,7 +15,7 @@ use futures_util::future::{join_all, try_join_all};
 use hyper::{StatusCode, Uri};
 use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{Ingress, ResourceExt as _, decode};
-use skiff_compose::{Conversion, is_site};
+use skiff_compose::{ACME_ANNOTATION, Conversion, is_site};
 use skiff_health::{Problem, Report, Severity, SiteState, Subject, SubjectKind};
 use skiff_json::Value;
 use skiff_operations::health::{self, Part};
@@ -40,6 +41,24 @@ enum Verdict {
     Down,
     /// Its certificate cannot be obtained, and the next attempt is minutes away.
     Hopeless,
+}
+
+/// The origin of the last order of a site's certificate.
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    Current,
+    Earlier,
+    Repeated,
+}
+
+impl Order {
+    /// A certificate that has long been missing stays a critical problem while the new order is in flight.
+    fn revise(self, verdict: Verdict, has_failed: bool) -> Verdict {
+        match (self, verdict) {
+            (Order::Repeated, Verdict::Hopeless) if !has_failed => Verdict::Down,
+            _ => verdict,
+        }
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -97,17 +116,24 @@ pub fn routes(conversion: &Conversion) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns a line for each site of the services that run. A project without sites costs no request.
-pub async fn until_served(objects: &Objects, conversion: &Conversion, waiting: Waiting) -> anyhow::Result<Vec<String>> {
+///
+/// The failed order of an Ingress that `is_unchanged` is from an earlier deployment, and is repeated once.
+pub async fn until_served(
+    objects: &Objects,
+    conversion: &Conversion,
+    waiting: Waiting,
+    is_unchanged: impl Fn(&Value) -> bool,
+) -> anyhow::Result<Vec<String>> {
     let runs = |workload: Workload| !workload.is_scaled_to_zero() && !workload.is_stopped();
     let running = conversion.services.iter().filter(|service| Workload::of(service).is_some_and(runs));
-    let sites: Vec<Ingress> =
-        running.flat_map(|service| &service.objects).filter(|object| is_site(object)).map(decode).collect();
+    let sites: Vec<&Value> = running.flat_map(|service| &service.objects).filter(|object| is_site(object)).collect();
     if sites.is_empty() {
         return Ok(Vec::new());
     }
 
     let ports = ingress_ports(objects).await?;
-    try_join_all(sites.iter().map(async |ingress| {
+    try_join_all(sites.into_iter().map(async |site| {
+        let ingress = &decode::<Ingress>(site);
         let url = url(ingress, ports).with_context(|| {
             format!(
                 "no node has the Ingress port for {}; check --ingress-http-port and --ingress-https-port",
@@ -116,14 +142,23 @@ pub async fn until_served(objects: &Objects, conversion: &Conversion, waiting: W
         })?;
 
         let _step = waiting.progress.step(format!("requesting {url}"));
-        let outcome = wait_for(objects, ingress, &url, TIMEOUT.min(waiting.timeout)).await?;
+        let may_repeat = is_unchanged(site) && ingress.annotation(ACME_ANNOTATION) == Some("true");
+        let order = if may_repeat { Order::Earlier } else { Order::Current };
+        let outcome = wait_for(objects, site, order, &url, TIMEOUT.min(waiting.timeout)).await?;
         Ok(format!("{}: {url} ({outcome})", service_of_site(ingress).unwrap_or_default()))
     }))
     .await
 }
 
-async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, timeout: Duration) -> anyhow::Result<String> {
-    let poller = Poller::new(INTERVAL, timeout);
+async fn wait_for(
+    objects: &Objects,
+    site: &Value,
+    mut order: Order,
+    url: &str,
+    timeout: Duration,
+) -> anyhow::Result<String> {
+    let ingress = &decode::<Ingress>(site);
+    let mut poller = Poller::new(INTERVAL, timeout);
     let namespace = &objects.api.namespace;
     let subject = Subject::new(SubjectKind::Site, namespace, ingress.host());
     let uri: Uri = url.parse()?;
@@ -145,7 +180,15 @@ async fn wait_for(objects: &Objects, ingress: &Ingress, url: &str, timeout: Dura
             Err(_) => (Verdict::Down, Vec::new()),
         };
 
-        match decide(&replies, verdict, poller.elapsed()) {
+        let failed_order = problems.iter().find(|problem| certificate::is_failed_order(problem));
+        if let (Order::Earlier, Verdict::Hopeless, Some(problem)) = (order, verdict, failed_order) {
+            certificate::order_again(objects, site, &problem.subject).await?;
+            order = Order::Repeated;
+            poller = Poller::new(INTERVAL, timeout);
+            continue;
+        }
+
+        match decide(&replies, order.revise(verdict, failed_order.is_some()), poller.elapsed()) {
             Decision::Served(address, status) => {
                 for failure in failures(&replies) {
                     eprintln!("warning: {url} does not serve at {}", failure.one_line());
@@ -198,6 +241,17 @@ fn explain(ingress: &Ingress, url: &str, replies: &[(IpAddr, Reply)], problems: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_order_is_awaited_until_it_fails() {
+        for (order, has_failed, expected) in [
+            (Order::Repeated, false, Verdict::Down),
+            (Order::Repeated, true, Verdict::Hopeless),
+            (Order::Current, false, Verdict::Hopeless),
+        ] {
+            assert_eq!(order.revise(Verdict::Hopeless, has_failed), expected, "{order:?} {has_failed}");
+        }
+    }
 
     #[test]
     fn a_site_needs_a_response_and_no_objection_of_the_servers() {
