@@ -97,9 +97,9 @@ fn is_loaded(name: &str) -> io::Result<bool> {
     Ok(fs::read_to_string(LOADED)?.lines().any(|line| profile_of(line) == name))
 }
 
-/// The name in `NAME (MODE)`.
+/// The name in `NAME (MODE)` or in the stacked label `NAME//&unconfined (MODE)`.
 fn profile_of(label: &str) -> &str {
-    label.rsplit_once(" (").map_or(label, |(name, _)| name)
+    label.rsplit_once(" (").map_or(label, |(name, _)| name).trim_end_matches("//&unconfined")
 }
 
 fn load(name: &str, built_in: &str) -> io::Result<()> {
@@ -160,6 +160,13 @@ pub fn unload_unused() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stacked_label_has_its_profile() {
+        for label in ["skiff-default", "skiff-default (enforce)", "skiff-default//&unconfined (mixed)"] {
+            assert_eq!(profile_of(label), DEFAULT, "{label}");
+        }
+    }
 
     #[test]
     fn only_a_container_without_a_request_gets_the_permissive_profile() {
