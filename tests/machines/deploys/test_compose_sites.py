@@ -5,7 +5,7 @@ import json
 import pytest
 
 from deploys.test_compose_lifecycle import IDLE, Project, service
-from harness.bench import GATEWAY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.bench import GATEWAY, PATIENT_SECONDS, SUBNET, Cluster, Traffic, http_get, network_of, wait_until
 from harness.tools import require_programs
 
 pytestmark = pytest.mark.long
@@ -106,6 +106,11 @@ def test_a_host_or_port_that_is_taken_is_no_success(bench):
     assert "web: http://team.example (200 OK" in team("up").stdout
 
 
+def test_a_site_is_requested_from_the_network_of_a_proxy_protocol_balancer(bench):
+    cluster = Cluster(bench, agents=0, server_flags=[f"--ingress-proxy-protocol-from={SUBNET}.0/24"])
+    assert "web: http://shop.example (200 OK" in Project(cluster, "shop", {"web": site("one")})("up").stdout
+
+
 def test_a_site_gets_https_where_acme_is_set_up(bench):
     require_programs("pebble", "pebble-challtestsrv", "openssl", "curl")
     cluster = Cluster(bench, agents=0)
@@ -139,6 +144,17 @@ def test_a_site_gets_https_where_acme_is_set_up(bench):
     project.services = {"web": site("secure", "astray.example")}
     failed = project("up", check=False)
     assert failed.returncode == 1 and "the last ACME order failed" in failed.stderr, failed
+
+    # Each further run orders it again, without waiting for the backoff.
+    assert "the last ACME order failed" in project("up", check=False).stderr
+    assert curl("-d", astray, "http://127.0.0.1:8055/clear-a").returncode == 0
+    assert "web: https://astray.example (200 OK" in project("up").stdout
+
+    rules = [f"--rule={host}/*=web--site:80,tls=wild" for host in ("wild.example", "*.wild.example")]
+    cluster.kubectl("-n", "shop", "create", "ingress", "wild", *rules, "--annotation=ingress.skiff.dev/acme=true")
+    sibling = ["--cacert", root, "--resolve", f"wild.example:443:{machine.address}", "https://wild.example"]
+    wait_until("a wildcard's sibling has its certificate", lambda: curl(*sibling).stdout == "secure\n")
+    assert 'leaves out {"*.wild.example"}' in cluster.kubectl("-n", "shop", "get", "events").stdout
 
     project.services = {"web": site("secure", "astray.example", https=False)}
     assert "web: http://astray.example (200 OK" in project("up").stdout
