@@ -54,7 +54,8 @@ class Sample(NamedTuple):
 class App:
     """A project with an image of 75 MB, no layer of which any builder has cached."""
 
-    def __init__(self, folder: Path, port: int, copies: str) -> None:
+    def __init__(self, folder: Path, port: int, copies: str, order: str = "start-first") -> None:
+        self.order = order
         self.folder = folder
         self.port = port
         self.versions = itertools.count(1)
@@ -78,7 +79,7 @@ class App:
         return path
 
     def describe(self, keys: dict[str, object]) -> None:
-        deploy = {"update_config": {"order": "start-first"}}
+        deploy = {"update_config": {"order": self.order}}
         web = {"build": ".", "restart": "unless-stopped", "volumes": ["uploads:/uploads"], "deploy": deploy, **keys}
         self.write("compose.yaml", json.dumps({"services": {"web": web}, "volumes": {"uploads": {}}}))
 
@@ -139,9 +140,9 @@ class Comparison:
         self.remotes = [RemoteSkiff(bench, self.client), self.docker]
         self.ports = itertools.count(8100)
 
-    def new_app(self, copies: str = "COPY app app") -> App:
+    def new_app(self, copies: str = "COPY app app", order: str = "start-first") -> App:
         port = next(self.ports)
-        app = App(self.client.home / f"app{port}", port, copies)
+        app = App(self.client.home / f"app{port}", port, copies, order)
         # Granting the credential is not part of a measurement.
         for remote in self.remotes:
             remote.variables(app.folder.name)
@@ -230,6 +231,7 @@ class Comparison:
 
         if "edit" in rows:
             self.edits("One-line edit", self.new_app())
+            self.edits("One-line edit, `stop-first`", self.new_app(order="stop-first"))
         if "build" in rows:
             self.first_builds()
         if "files" in rows:
