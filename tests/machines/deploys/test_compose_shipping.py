@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import re
 import signal
 import subprocess
@@ -68,6 +69,26 @@ def test_high_ports_the_hosts_proc_and_external_secrets(cluster):
 
     second = Project(cluster, "second", {"media": service(ports=["32400:8080"])})
     assert "on node ports instead" in second("up").stderr
+
+
+@pytest.mark.long
+def test_up_deploys_no_image_that_has_replaced_its_own(cluster):
+    idle = {"command": ["sh", "-c", IDLE]}
+    project = on_laptop(cluster, "raced", {"a": {"build": "a", **idle}, "b": {"build": "b", **idle}})
+    project.write("a/Dockerfile", f"FROM {IMAGE}\nENV OWNER=me\n")
+    project.write("b/Dockerfile", f"FROM {IMAGE}\nRUN echo waiting; sleep 8765; true\n")
+    project.write("other/Dockerfile", f"FROM {IMAGE}\nENV OWNER=other\n")
+    project("config")
+
+    command = cluster.laptop.command("env", "-C", project.dir, BINARY, "compose", "up", "--build")
+    with subprocess.Popen(command, env=ENVIRONMENT, stderr=subprocess.PIPE, text=True) as job:
+        assert any(line.strip() == "waiting" for line in job.stderr)
+        cluster["s1"].skiff("build", "--push", "-t", "skiff.local/raced/a", project.dir / "other")
+        (step,) = (pid for pid, words in cluster["s1"].processes().items() if words[:2] == ["sleep", "8765"])
+        os.kill(step, signal.SIGKILL)
+
+        assert "has replaced skiff.local/raced/a" in job.stderr.read() and job.wait() == 1
+    assert project.rows() == []
 
 
 class Pipeline:

@@ -149,9 +149,10 @@ impl<'a> Deployment<'a> {
             settings.omits_addresses = true;
         }
 
-        build_for(options.build, objects, source, &draft, progress).await?;
+        let built = build_for(options.build, objects, source, &draft, progress).await?;
         let failures = inspect_all(options.pull, objects, &draft, &survey.nodes, &mut settings.record, progress).await;
         ensure!(failures.is_empty(), "{}\nno service was changed", failures.join("\n"));
+        built.ensure_recorded(objects, &settings.record).await?;
 
         let mut conversion = convert(&project, &settings, options)?;
         for warning in &conversion.warnings {

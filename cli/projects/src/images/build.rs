@@ -1,18 +1,20 @@
 //! Builds a project's images, on this machine or on a node.
 
 use super::catalog::{cluster_images, full_name, is_selected};
+use super::inspect::recorded_id;
 use crate::cluster::objects::Objects;
 use crate::project::author;
 use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use skiff_client::ConfigSource;
-use skiff_compose::{Build, Conversion, Project, Settings};
+use skiff_compose::{Build, Conversion, Project, Record, Settings};
 use skiff_console::progress::ProgressArgs;
 use skiff_operations::builds::args::BuildArgs;
 use skiff_operations::builds::{git, remote};
 use skiff_operations::deployers;
 use skiff_operations::failure::if_permitted;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 /// When a deployment builds an image.
@@ -30,6 +32,26 @@ pub struct BuildOptions {
     pub pull: bool,
     /// `NAME=VALUE`.
     pub arguments: Vec<String>,
+}
+
+/// The ID of each image that a command has built, by its full name.
+#[derive(Default)]
+pub struct Built(BTreeMap<String, String>);
+
+impl Built {
+    /// Fails if a tag has moved before the record got its image. A build or a push takes no lock of the project.
+    pub async fn ensure_recorded(&self, objects: &Objects, record: &Record) -> anyhow::Result<()> {
+        for (name, recorded) in &record.images {
+            let Some(id) = self.0.get(&full_name(name)).filter(|id| *id != recorded_id(recorded)) else { continue };
+
+            // The record is also behind for a service without replicas.
+            ensure!(
+                cluster_images(objects).await.get(name).is_none_or(|stored| stored.digest == *id),
+                "another build or push has replaced {name} since this command built it; run it again\nno service was changed"
+            );
+        }
+        Ok(())
+    }
 }
 
 fn selected_builds(file: &Project, settings: &Settings) -> anyhow::Result<Vec<Build>> {
@@ -70,7 +92,7 @@ pub async fn build_services(
             }
         }
     }
-    run_builds(objects, project, &Vec::from_iter(&builds), progress).await
+    run_builds(objects, project, &Vec::from_iter(&builds), progress).await.map(drop)
 }
 
 /// Builds the images that a deployment needs.
@@ -80,9 +102,9 @@ pub async fn build_for(
     project: &ProjectSource,
     conversion: &Conversion,
     progress: ProgressArgs,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Built> {
     if policy == BuildPolicy::Never || conversion.images.iter().all(|image| image.build.is_none()) {
-        return Ok(());
+        return Ok(Built::default());
     }
 
     let stored = if policy == BuildPolicy::Always { None } else { Some(cluster_images(objects).await) };
@@ -116,7 +138,8 @@ async fn run_builds(
     project: &ProjectSource,
     builds: &[&Build],
     progress: ProgressArgs,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Built> {
+    let mut built = Built::default();
     for (build, images) in share(builds) {
         let mut flags = vec!["--push".to_owned(), format!("--namespace={}", objects.api.namespace)];
         flags.extend(images.iter().map(|image| format!("--tag={}", full_name(image))));
@@ -124,20 +147,37 @@ async fn run_builds(
         let arguments: Vec<_> = flags.into_iter().map(OsString::from).chain([build.context.clone().into()]).collect();
 
         let failed = || format!("building {} failed; no service was changed", images.join(", "));
-        if project.can_build {
-            // A build changes its process's umask and OOM score, and handles its signals.
-            let mut command = tokio::process::Command::from(skiff_base::process::self_command());
-            command.arg("build").args(connection_flags(&project.cluster)).args(arguments);
-            command.envs(build.environment.iter().cloned()).stdout(std::io::stderr());
-            ensure!(command.status().await?.success(), failed());
+        let id = if project.can_build {
+            build_in_child(project, build, &arguments).await?.with_context(failed)?
         } else {
-            build_on_node(objects, build, &arguments).await.map_err(|error| anyhow!("{error:#}\n{}", failed()))?;
-        }
+            build_on_node(objects, build, &arguments).await.map_err(|error| anyhow!("{error:#}\n{}", failed()))?
+        };
+        built.0.extend(images.iter().map(|image| (full_name(image), id.clone())));
     }
-    Ok(())
+    Ok(built)
 }
 
-async fn build_on_node(objects: &Objects, build: &Build, arguments: &[OsString]) -> anyhow::Result<()> {
+/// A build changes its process's umask and OOM score, and handles its signals. Returns the image's ID, or `None` after
+/// a failure, which the child has reported.
+async fn build_in_child(
+    project: &ProjectSource,
+    build: &Build,
+    arguments: &[OsString],
+) -> anyhow::Result<Option<String>> {
+    let id_file = tempfile::NamedTempFile::new().context("creating a temporary file")?;
+
+    let mut command = tokio::process::Command::from(skiff_base::process::self_command());
+    command.args(["build", "--iidfile"]).arg(id_file.path()).args(connection_flags(&project.cluster)).args(arguments);
+    command.envs(build.environment.iter().cloned()).stdout(std::io::stderr());
+    if !command.status().await?.success() {
+        return Ok(None);
+    }
+
+    Ok(Some(std::fs::read_to_string(id_file.path())?))
+}
+
+/// Returns the image's ID.
+async fn build_on_node(objects: &Objects, build: &Build, arguments: &[OsString]) -> anyhow::Result<String> {
     let mut args = BuildArgs::parse(arguments)?;
     args.environment.clone_from(&build.environment);
     let _checkout = git::check_out(&mut args).await?;
@@ -146,7 +186,7 @@ async fn build_on_node(objects: &Objects, build: &Build, arguments: &[OsString])
     if !args.quiet {
         eprintln!("built {} {}", image.names.join(", "), image.id);
     }
-    Ok(())
+    Ok(image.id)
 }
 
 fn connection_flags(cluster: &ConfigSource) -> Vec<String> {
