@@ -1,7 +1,9 @@
 //! Copies a service's env files into a Secret. The stored variables count as lines of the project's `.env`.
 
+use crate::load::Project;
 use crate::names::dns_label;
 use crate::output::{Context, Draft};
+use crate::variables::stored::is_setting;
 use crate::{copies, unsupported};
 use skiff_json::{Map, json};
 use skiff_types::base64;
@@ -24,9 +26,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 
         let mut entries = if exists { variables.read_file(Path::new(&path), is_raw)? } else { Vec::new() };
         if Path::new(&path) == project.dir.join(".env") && !project.stored.variables.is_empty() {
-            // The Secret's hash must not depend on whether this machine has the file.
-            entries.retain(|(key, _)| !project.stored.variables.contains_key(key));
-            entries.extend(project.stored.variables.clone());
+            entries = with_stored(project, entries);
         } else if !exists && is_required {
             context.result.missing.push(format!("{}: {path} does not exist; the Secret {name} needs it", file.path));
             is_complete = false;
@@ -43,8 +43,8 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 
     project.variables.unset.borrow_mut().extend(variables.unset.take());
     variables.trace.borrow_mut().finish(&["services", &draft.service.name, "env_file"], "", "");
-    if lacks_file && is_complete {
-        note_dropped(context, &draft.service.name, &name, &data);
+    if is_complete {
+        note_dropped(context, &draft.service.name, &name, &data, lacks_file);
     }
 
     if !data.is_empty() || !is_complete {
@@ -56,8 +56,29 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     Ok(())
 }
 
-/// Notes each entry that only the running version of the Secret has as a variable that is not set.
-fn note_dropped(context: &Context<'_>, service: &str, secret: &str, data: &Map) {
+/// The entries that a service gets for the project's `.env`, which has the `local` ones.
+fn with_stored(project: &Project, local: Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut entries = Vec::new();
+    // The Secret's hash must not depend on whether this machine has the file.
+    for (key, value) in local.into_iter().filter(|(key, _)| !project.stored.variables.contains_key(key)) {
+        if !project.stored.is_imported {
+            entries.push((key, value));
+        } else if let Some(explicit) = project.explicit.get(&key) {
+            entries.push((key, explicit.clone()));
+        } else if !is_setting(&key) {
+            project.variables.trace.borrow_mut().ignored.insert(key);
+        }
+    }
+
+    for (key, value) in &project.stored.variables {
+        entries.push((key.clone(), project.explicit.get(key).unwrap_or(value).clone()));
+    }
+    entries
+}
+
+/// Notes each entry that only the running version of the Secret has as a variable that is not set, unless its
+/// line was deleted.
+fn note_dropped(context: &Context<'_>, service: &str, secret: &str, data: &Map, lacks_file: bool) {
     let settings = context.settings;
     let mut versions = settings.secrets.iter().filter(|version| copies::base_name(version) == secret);
     let Some(running) = versions.find(|version| copies::is_running(version, &settings.deployed)) else { return };
@@ -66,6 +87,11 @@ fn note_dropped(context: &Context<'_>, service: &str, secret: &str, data: &Map) 
     for (key, _) in
         running["data"].as_object().into_iter().flatten().filter(|(key, _)| !data.contains_key(key.as_str()))
     {
+        let is_lost = lacks_file || trace.ignored.contains(key.as_str());
+        if !is_lost || (context.project.stored.is_imported && is_setting(key)) {
+            continue;
+        }
+
         trace.refer(key, None, true);
         trace.finish(&["services", service, "env_file", key], "", "");
     }

@@ -7,7 +7,7 @@ use crate::names::dns_label;
 use crate::tags::Tags;
 use crate::variables::Variables;
 use crate::variables::document::interpolate;
-use crate::variables::stored::Stored;
+use crate::variables::stored::{Stored, is_setting};
 use crate::variables::trace::{Lookup, Trace};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use skiff_json::{Map, Value, json};
@@ -43,15 +43,36 @@ pub struct Project {
     pub stored: Stored,
     /// The variables of `.env` that have another value in the cluster.
     pub(crate) overridden: Vec<String>,
-    /// Whether `.env`, or a file in its place, was read.
+    /// The non-empty variables of `--env-file`, if the project has stored ones.
+    pub(crate) explicit: BTreeMap<String, String>,
+    /// Whether `.env`, or a file in its place, applies.
     pub(crate) has_env_file: bool,
     files: Vec<PathBuf>,
 }
 
 impl Project {
-    /// Adds the invisible characters of its files to an error.
+    /// Adds the invisible characters of its files to an error, and hides stored values.
     pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
-        self.files.iter().fold(error, |error, file| blame_false_space(file, error))
+        self.files.iter().fold(self.hide_stored(error), |error, file| blame_false_space(file, error))
+    }
+
+    /// Puts the references back where an error quotes a stored value, or a setting that contains one.
+    fn hide_stored(&self, error: anyhow::Error) -> anyhow::Error {
+        let original = format!("{error:#}");
+        let mut message = original.clone();
+        let trace = self.variables.trace.borrow();
+
+        for usage in trace.sensitive_usages().filter(|usage| !usage.text.is_empty()) {
+            if !original.contains(usage.key()) {
+                continue;
+            }
+
+            message = message.replace(&format!("{:?}", usage.text), &format!("{:?}", usage.template));
+            for (name, value) in usage.references.keys().filter_map(|name| self.stored.variables.get_key_value(name)) {
+                message = message.replace(&format!("{value:?}"), &format!("\"${{{name}}}\""));
+            }
+        }
+        if message == original { error } else { anyhow::Error::msg(message) }
     }
 
     /// The services that have no profile, or an active one.
@@ -155,7 +176,8 @@ impl Source {
     pub fn load(&self) -> anyhow::Result<Project> {
         let (mut project, files) = self.locate()?;
         self.add_stored(&mut project)?;
-        project.document = read_all(&files, &project.dir, &project.variables, 0)?;
+        project.document =
+            read_all(&files, &project.dir, &project.variables, 0).map_err(|error| project.hide_stored(error))?;
         jobs::join_services(&mut project.document)?;
         Ok(project)
     }
@@ -177,7 +199,7 @@ impl Source {
     }
 
     /// The environment and `--env-file` take precedence over the stored variables. `.env` does not, because a
-    /// developer's own would replace the values of production.
+    /// developer's own would replace the values of production. After an import, it adds none either.
     fn add_stored(&self, project: &mut Project) -> anyhow::Result<()> {
         let local = &project.variables.values;
         let mut trace = Trace {
@@ -190,6 +212,9 @@ impl Source {
             trace.sensitive.insert(name.clone());
             // A CI system turns a secret that it lacks into an empty variable.
             if values.get(name).is_some_and(|own| !own.is_empty()) {
+                if self.environment.get(name).is_some_and(|own| own != value) {
+                    trace.shadowed.insert(name.clone());
+                }
                 continue;
             }
 
@@ -205,6 +230,13 @@ impl Source {
         project.variables.trace.replace(trace);
         if self.stored.variables.is_empty() {
             return Ok(());
+        }
+
+        project.explicit = self.read_env_files(&self.env_files)?.0;
+        project.explicit.retain(|_, value| !value.is_empty());
+        if self.stored.is_imported {
+            project.variables.replaced_file = Some(project.dir.join(".env"));
+            project.has_env_file = !self.env_files.is_empty();
         }
 
         project.variables.values = values;
@@ -256,6 +288,7 @@ impl Source {
                 variables,
                 stored: self.stored.clone(),
                 overridden: Vec::new(),
+                explicit: BTreeMap::new(),
                 has_env_file,
                 files: files.clone(),
             },
@@ -280,7 +313,13 @@ fn with_env_files(outer: &Variables, files: &[PathBuf], dir: &Path) -> anyhow::R
     let mut variables = outer.clone();
     for file in files.iter().chain(&default) {
         let found = variables.read_file(file, false)?;
-        variables.values.extend(found.into_iter().filter(|(name, _)| !outer.values.contains_key(name)));
+        for (name, value) in found.into_iter().filter(|(name, _)| !outer.values.contains_key(name)) {
+            if outer.replaced_file.as_ref() == Some(file) && !is_setting(&name) {
+                variables.trace.borrow_mut().ignored.insert(name);
+            } else {
+                variables.values.insert(name, value);
+            }
+        }
     }
     Ok(variables)
 }

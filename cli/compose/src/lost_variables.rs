@@ -57,6 +57,12 @@ pub fn check(context: &mut Context<'_>) {
 
         match verdict(before, now, project.has_env_file) {
             Verdict::Accept => {}
+            Verdict::Reject if !settings.deployed.is_empty() && project.stored.is_imported => {
+                context.result.missing.push(format!(
+                    "the variable {name} has a value in the running project, but is not stored; run `skiff compose env \
+                     set {name}`; to clear it, run `skiff compose env set {name}=`"
+                ));
+            }
             Verdict::Reject if !settings.deployed.is_empty() => context.result.missing.push(format!(
                 "the variable {name} has a value in the running project, but none here; run `skiff compose env import` \
                  where its .env is, or set it; to clear it, write `{name}=` in .env"
@@ -65,9 +71,24 @@ pub fn check(context: &mut Context<'_>) {
         }
     }
 
+    if !trace.ignored.is_empty() {
+        let names: Vec<_> = trace.ignored.iter().map(String::as_str).collect();
+        context.warn(format!(
+            "ignoring {} in .env, because the project's variables were imported; add one with `skiff compose env set`",
+            names.join(", ")
+        ));
+    }
+
+    for name in &trace.shadowed {
+        // The environment replaces no line of an env file.
+        if trace.usages.iter().any(|usage| !usage.template.is_empty() && usage.references.contains_key(name)) {
+            context.warn(format!("{name} in your environment overrides the stored value; unset it to use that value"));
+        }
+    }
+
     if !project.overridden.is_empty() {
         context.warn(format!(
-            "the stored values of {} are used, which differ from yours; `skiff compose env import` replaces them",
+            "the stored values of {} are used, which differ from yours; `skiff compose env set` changes them",
             project.overridden.join(", ")
         ));
     }

@@ -205,17 +205,40 @@ def test_stored_variables_reach_env_files_checks_steps_and_jobs(cluster):
     project("up")
 
     project("env", "set", "KEY=hush")
+    assert "ignoring" not in project("up").stderr
+    assert project.sh("web", "echo $MORE") == "1"
+    assert "BIG is too large" in project("env", "set", "BIG", input="x" * 200_000, check=False).stderr
     (project.dir / ".env").rename(project.dir / "moved")
     assert "MORE has a value" in project.rejected("up")
     (project.dir / "moved").rename(project.dir / ".env")
+    project.write("part", "KEY=hush\n")
+    project("env", "import", "part")
+    assert "env set MORE" in project.rejected("up")
+
+    web["environment"] = {"LEVEL": "${DEBUG:-0}"}
     project("env", "import")
     project("up")
+
+    project.write(".env", "DEBUG=1\nDEV=1\nCOMPOSE_PROFILES=tools\n")
+    assert "ignoring DEBUG, DEV in .env" in project("up").stderr
+    assert project.sh("web", "echo $LEVEL$DEBUG$DEV") == "0"
 
     (project.dir / ".env").unlink()
     assert "deploying release" not in project("up").stderr
     assert project.sh("web", "echo $MORE; cat /uploads/step /ini").split() == ["1", "hush", "k=hush"]
     assert project("run", "--rm", "nightly").stdout.strip() == "hush"
     assert "hush" not in cluster.kubectl("-n", "full", "get", "deploy,jobs,cronjobs,configmaps", "-o", "json").stdout
+
+    project.write("other", "MORE=2\n")
+    project("env", "set", "PATH=/bin:/usr/bin:/stored")
+    web["environment"] = {"SEARCH": "${PATH}"}
+    assert "PATH in your environment overrides" in project("--env-file", "other", "up").stderr
+    assert project.sh("web", "echo $MORE") == "2"
+    project("env", "unset", "PATH")
+
+    web["ports"] = ["80:${KEY}"]
+    assert '"${KEY}" is not a port' in project.rejected("up")
+    del web["ports"]
 
     project("env", "set", "DIR=./conf")
     web["volumes"] = ["${DIR}:/conf"]

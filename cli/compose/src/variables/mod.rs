@@ -7,7 +7,7 @@ pub mod trace;
 use anyhow::{Context as _, bail, ensure};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// Bounds the recursion for `${A:-${B:-...}}`.
@@ -20,6 +20,8 @@ pub struct Variables {
     pub values: BTreeMap<String, String>,
     /// The variables that were used without a value or a default.
     pub unset: RefCell<BTreeSet<String>>,
+    /// The project's `.env`, if imported variables take its place.
+    pub replaced_file: Option<PathBuf>,
     /// Clones share it.
     pub trace: Rc<RefCell<trace::Trace>>,
 }
@@ -86,6 +88,9 @@ impl Variables {
             (Some('-'), None) | (Some('+'), Some(_)) => operand(),
             (Some('-' | '?'), Some(value)) => Ok(value.clone()),
             (Some('+'), None) => Ok(String::new()),
+            (Some('?'), None) if self.replaced_file.is_some() => {
+                bail!("set the variable {name} with `skiff compose env set` or in the environment ({})", operand()?)
+            }
             (Some('?'), None) => bail!("set the variable {name} in .env or the environment ({})", operand()?),
             _ if !modifier.is_empty() => bail!("${{{name}...}} has an unknown modifier; use :- - :? ? :+ or +"),
             (_, Some(value)) => Ok(value.clone()),

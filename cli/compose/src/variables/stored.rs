@@ -10,6 +10,8 @@ pub struct Stored {
     pub variables: BTreeMap<String, String>,
     /// The content for `secrets.NAME.file`.
     pub secrets: BTreeMap<String, Vec<u8>>,
+    /// An env file was imported, so these variables take the place of `.env`.
+    pub is_imported: bool,
 }
 
 impl std::fmt::Debug for Stored {
@@ -21,6 +23,8 @@ impl std::fmt::Debug for Stored {
 impl Stored {
     /// These select the project, so they are needed before its store can be read.
     pub const LOCAL_ONLY: [&str; 2] = ["COMPOSE_PROJECT_NAME", "COMPOSE_FILE"];
+    /// The Secret has this key after an import.
+    pub const IMPORTED_KEY: &str = "imported";
 
     /// The name of its Secret.
     pub fn name(project: &str) -> String {
@@ -45,12 +49,19 @@ impl Stored {
                 _ => {}
             }
         }
+
+        stored.is_imported = !stored.variables.is_empty() && secret["data"][Stored::IMPORTED_KEY].as_str().is_some();
         stored
     }
 
     pub fn is_empty(&self) -> bool {
         self.variables.is_empty() && self.secrets.is_empty()
     }
+}
+
+/// Whether a variable configures Compose itself.
+pub fn is_setting(name: &str) -> bool {
+    name.starts_with("COMPOSE_")
 }
 
 /// Whether a Secret can have this key.

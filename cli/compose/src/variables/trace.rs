@@ -56,6 +56,10 @@ pub struct Trace {
     pub sensitive: BTreeSet<String>,
     /// Those of them whose value this machine does not have too.
     pub unconfirmed: BTreeSet<String>,
+    /// The stored variables that the environment replaces with another value.
+    pub shadowed: BTreeSet<String>,
+    /// The variables of `.env` that were left out, because the imported ones take its place.
+    pub ignored: BTreeSet<String>,
     /// The references of the text that is being interpolated.
     pub pending: BTreeMap<String, Lookup>,
     pub usages: BTreeSet<Usage>,

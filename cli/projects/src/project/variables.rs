@@ -12,6 +12,9 @@ use skiff_json::{Value, json};
 use skiff_operations::failure;
 use skiff_types::base64;
 
+/// Linux's limit for `NAME=VALUE` and its final NUL byte (`MAX_ARG_STRLEN`).
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
+
 pub async fn read(objects: &Objects) -> failure::Result<Stored> {
     let secret = objects.get(&Identity::new("Secret", &Stored::name(&objects.project))).await?;
     Ok(secret.as_ref().map(Stored::read).unwrap_or_default())
@@ -27,10 +30,18 @@ pub async fn set(objects: &Objects, values: &Stored) -> anyhow::Result<()> {
             "{name} selects the project, so it cannot be stored; use `name:` in the file, -p or -f"
         );
         ensure!(!value.contains('\0'), "the value of {name} has a NUL byte; use a Compose secret for binary data");
+        ensure!(
+            name.len() + value.len() + 2 <= VARIABLE_BYTES_MAX,
+            "{name} is too large: a process cannot start with a variable of 128 KiB or more; use a Compose secret"
+        );
         data[key] = base64::encode(value.as_bytes()).into();
     }
     for (name, content) in &values.secrets {
         data[Stored::key(name, true)?] = base64::encode(content).into();
+    }
+
+    if values.is_imported {
+        data[Stored::IMPORTED_KEY] = base64::encode("true".as_bytes()).into();
     }
 
     let name = Stored::name(&objects.project);
@@ -57,6 +68,10 @@ pub async fn unset(objects: &Objects, names: &[String], are_secrets: bool) -> an
             exists,
             "{name} is not stored, so nothing was removed; see `skiff compose env ls`, and pass --secret for a secret"
         );
+    }
+
+    if !are_secrets && stored.variables.keys().all(|name| names.contains(name)) {
+        data[Stored::IMPORTED_KEY] = Value::Null;
     }
 
     Ok(objects.merge(&Identity::new("Secret", &Stored::name(&objects.project)), &json!({"data": data})).await?)

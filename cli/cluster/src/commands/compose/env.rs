@@ -79,6 +79,9 @@ pub async fn run(project: &ProjectSource, args: EnvArgs) -> anyhow::Result<()> {
 
     let names: Vec<_> = values.variables.into_keys().chain(values.secrets.into_keys()).collect();
     eprintln!("stored {} for {}; the next `skiff compose up` applies that", names.join(", "), objects.project);
+    if values.is_imported {
+        eprintln!("from now on, .env adds no variables to this project; add one with `skiff compose env set`");
+    }
     Ok(())
 }
 
@@ -152,6 +155,7 @@ fn import(project: &ProjectSource, file: Option<PathBuf>) -> anyhow::Result<Stor
         }
     }
 
+    values.is_imported = !values.variables.is_empty();
     ensure!(!values.is_empty(), "found nothing to store; name a file with NAME=VALUE lines");
     Ok(values)
 }
