@@ -100,6 +100,36 @@ def test_broken_versions_and_scaling_fail_no_request(bench, deploy):
 
 
 @pytest.mark.long
+def test_an_atomic_deploy_returns_to_the_release_that_served(bench):
+    cluster = Cluster(bench, agents=0)
+    project = shop(cluster, {"web": web("1", deploy=START_FIRST)})
+    project("up")
+    project.services["web"] = web("2", "exit 3", deploy=START_FIRST)
+    assert project("up", "--wait-timeout=5", check=False).returncode == 1
+
+    # This version takes over, and closes every connection.
+    project.services["web"] = web("3", f"nc -ll -p 80 -e true & {IDLE}", deploy=START_FIRST)
+    failed = project("up", "--atomic", "--wait-timeout=15", check=False)
+    assert failed.returncode == 1 and "rolled back to release 1" in failed.stderr, failed
+    assert page(cluster) == "1"
+
+
+@pytest.mark.long
+def test_a_deploy_does_not_end_a_running_step(bench):
+    project = shop(Cluster(bench, agents=0), {"web": app("1", pre_start=[step(IDLE)])})
+    assert project("up", "--wait-timeout=3", check=False).returncode == 1
+    migration = wait_until("the step runs", lambda: running(project))
+
+    project.services["web"] = app("2", pre_start=[step("true")])
+    assert "`skiff compose stop web-pre-start-1`" in project("up", check=False).stderr
+    assert running(project) == migration
+
+    project("stop", "web-pre-start-1")
+    project("up")
+    assert project.sh("web", "echo $V") == "2"
+
+
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_steps_follow_the_everyday_commands(bench):
     cluster = Cluster(bench, agents=0)

@@ -1,11 +1,14 @@
 //! Deploys a project as a release, and follows it as far as the user has requested.
 
+use super::rollback;
 use crate::cluster::objects::Objects;
+use crate::cluster::waiting::Waiting;
 use crate::deployment::{Changes, DeployOptions, Deployment, Rollout};
 use crate::network::{ports, sites};
 use crate::project::source::{ProjectSource, Selection};
+use crate::releases::{Fallback, Releases};
 use crate::services::{attached, previous_nodes};
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use skiff_compose::{dns_label, is_site};
 use std::process::ExitCode;
 
@@ -64,7 +67,14 @@ pub async fn run(objects: &Objects, project: &ProjectSource, options: &UpOptions
     let workloads = deployment.workloads.clone();
     let rollout = options.rollout(&deployment);
     let content = deployment.content();
-    let sites = deployment.roll_out(content, rollout).await?;
+    let fallback = deployment.serving_fallback().filter(|_| rollout == Rollout::Atomic);
+    let result = deployment.roll_out(content, rollout).await;
+    let sites = match (result, fallback) {
+        (Err(error), Some(fallback)) => {
+            return Err(fall_back(objects, project, fallback, options.deploy.waiting, error).await);
+        }
+        (result, _) => result?,
+    };
     previous_nodes::clear(objects).await?;
 
     if options.is_attached {
@@ -82,4 +92,26 @@ pub async fn run(objects: &Objects, project: &ProjectSource, options: &UpOptions
     warned?;
 
     Ok(UpOutcome::Running { sites })
+}
+
+/// Undoing a deployment has restored a failed release, and the pods that served in its place may be gone. Returns the
+/// command's error.
+async fn fall_back(
+    objects: &Objects,
+    project: &ProjectSource,
+    Fallback { target, next }: Fallback,
+    waiting: Waiting,
+    error: anyhow::Error,
+) -> anyhow::Error {
+    if !Releases::load(objects).await.is_ok_and(|releases| releases.was_undone(next)) {
+        return error;
+    }
+
+    eprintln!("{error:#}\nreturning to release {target}");
+    match rollback::restore(objects, project, Some(target), waiting).await {
+        Ok(_) => {
+            anyhow!("release {next} has failed; rolled back to release {target}, which served before this command")
+        }
+        Err(error) => error.context(format!("release {next} has failed, and so has the rollback to release {target}")),
+    }
 }

@@ -11,12 +11,13 @@ use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use crate::cluster::waiting::Waiting;
 use crate::cluster::workload::Workload;
+use crate::containers;
 use crate::network::sites;
 use crate::plan::Plan;
 use crate::plan::stale::Scope;
 use crate::project::record::StoredRecord;
 use crate::project::survey::Survey;
-use crate::releases::{Cause, Outcome, Releases, snapshot};
+use crate::releases::{Cause, Fallback, Outcome, Releases, snapshot};
 use anyhow::{Context as _, bail};
 use skiff_compose::{Condition, Conversion, Service, copies};
 use skiff_json::Value;
@@ -89,6 +90,31 @@ impl Deployment<'_> {
         })
     }
 
+    /// The earlier release that still serves, because the current one has failed to replace its pods.
+    pub fn serving_fallback(&self) -> Option<Fallback> {
+        let has_earlier_pods = |live: &Workload| {
+            let status = &live.json()["status"];
+            status["replicas"].as_u64() > status["updatedReplicas"].as_u64()
+        };
+        self.releases
+            .fallback()
+            .filter(|_| self.scope.is_whole_project && self.survey.workloads.iter().any(has_earlier_pods))
+    }
+
+    /// A step of an earlier command that this one would end halfway.
+    fn interrupted_step(&self) -> Option<&str> {
+        let mut containers = self.plan.pods.iter().flat_map(containers::of_pod).filter(|found| found.is_running());
+        let is_replaced = |live: &&Workload| {
+            self.plan.stale.contains(live.json())
+                || self.workloads.iter().any(|wanted| wanted.service() == live.service() && self.plan.changes(wanted))
+        };
+        let steps =
+            self.survey.workloads.iter().filter(|live| live.is_step() && !live.is_finished() && !live.is_stopped());
+        let names: Vec<_> = steps.filter(is_replaced).map(|live| live.service()).collect();
+
+        containers.find_map(|found| names.iter().copied().find(|name| *name == found.pod.service()))
+    }
+
     /// Records `content` as a release, applies the change, and records how that has ended. Returns a line for each
     /// site that has served a request.
     pub async fn roll_out(mut self, content: Vec<Value>, rollout: Rollout) -> anyhow::Result<Vec<String>> {
@@ -97,6 +123,11 @@ impl Deployment<'_> {
                 "the data of {} must move from its container to a volume, which cannot be rolled back; run `skiff compose \
                  up` once without --atomic\nno service was changed",
                 service.name
+            );
+        }
+        if let Some(name) = self.interrupted_step() {
+            bail!(
+                "{name} is still running; wait for it, or end it with `skiff compose stop {name}`\nno service was changed"
             );
         }
 

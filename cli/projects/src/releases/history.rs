@@ -67,6 +67,13 @@ impl Release {
     }
 }
 
+/// The numbers of the last release that has worked, and of the next one to be deployed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Fallback {
+    pub target: u32,
+    pub next: u32,
+}
+
 /// Oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct History(pub Vec<Release>);
@@ -170,6 +177,13 @@ impl History {
         }
     }
 
+    /// Where a rollback leads if the current release has not succeeded.
+    pub fn fallback(&self) -> Option<Fallback> {
+        self.current().filter(|current| !current.has_succeeded())?;
+        let target = self.rollback_target(None).ok().filter(|target| target.has_succeeded())?;
+        Some(Fallback { target: target.number, next: self.0.last()?.number.saturating_add(1) })
+    }
+
     /// The release with this number, or by default the last successful one that differs from the current one. After
     /// a rollback, the default lies further back.
     pub fn rollback_target(&self, number: Option<u32>) -> anyhow::Result<&Release> {
@@ -239,6 +253,15 @@ mod tests {
             assert_eq!(history(words).rollback_target(None).ok().map(|release| release.number), expected, "{words}");
         }
         assert!(history("a b").rollback_target(Some(3)).is_err());
+    }
+
+    #[test]
+    fn only_a_release_that_has_not_succeeded_has_a_fallback() {
+        for (words, expected) in
+            [("a b", None), ("a!", None), ("a b a<1!", None), ("a b!", Some((1, 3))), ("a b? c~", Some((1, 4)))]
+        {
+            assert_eq!(history(words).fallback().map(|found| (found.target, found.next)), expected, "{words}");
+        }
     }
 
     #[test]

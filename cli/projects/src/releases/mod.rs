@@ -29,7 +29,7 @@ use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use summary::{Image, summarize};
 
-pub use history::{Cause, History, Outcome, Release};
+pub use history::{Cause, Fallback, History, Outcome, Release};
 pub use summary::content_hash;
 
 const KEY: &str = "history.json";
@@ -128,6 +128,15 @@ impl Releases {
 
     pub fn rollback_target(&self, number: Option<u32>) -> anyhow::Result<&Release> {
         self.history.rollback_target(number)
+    }
+
+    pub fn fallback(&self) -> Option<Fallback> {
+        self.history.fallback()
+    }
+
+    /// Whether the objects before this release were restored.
+    pub fn was_undone(&self, number: u32) -> bool {
+        self.history.0.iter().any(|release| release.number == number && release.outcome == Outcome::RolledBack)
     }
 
     /// Gives the images that an earlier version of Skiff has put in the record the digests with which they run.

@@ -50,7 +50,16 @@ pub async fn run(
     waiting: Waiting,
 ) -> anyhow::Result<Restored> {
     waiting.lock(objects, "rollback").await?;
+    restore(objects, project, release, waiting).await
+}
 
+/// For a command that has the lock.
+pub(super) async fn restore(
+    objects: &Objects,
+    project: &ProjectSource,
+    release: Option<u32>,
+    waiting: Waiting,
+) -> anyhow::Result<Restored> {
     let survey = Survey::load(objects).await?;
     project.ensure_is_deployed_project(objects, &survey).await?;
     let releases = Releases::load_and_adopt(objects, &survey.live).await?;
