@@ -18,7 +18,7 @@ pub enum BuildEvent<'a> {
     PullEnded,
     /// The current step was a cache hit.
     Cached,
-    /// A line of the step's output, without its newline.
+    /// Lines of the step's output, without the last newline.
     Output(&'a [u8]),
     /// The step succeeded after this many milliseconds.
     Done { ms: u128 },

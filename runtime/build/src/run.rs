@@ -143,7 +143,7 @@ fn check_exit(state: &ContainerState) -> Result<()> {
     Err(Error { exit_code: Some(code), ..Error::new(message) })
 }
 
-/// Reports output line by line until EOF.
+/// Reports whole lines until EOF. Those of one read go together, because a server relays each report.
 async fn report_output(output: Option<impl AsyncRead + Unpin>, progress: &dyn Progress) {
     let Some(mut output) = output else { return };
     let mut pending = Vec::new();
@@ -153,12 +153,10 @@ async fn report_output(output: Option<impl AsyncRead + Unpin>, progress: &dyn Pr
     {
         pending.extend_from_slice(&buffer[..count]);
 
-        let mut start = 0;
-        while let Some(length) = pending[start..].iter().position(|byte| *byte == b'\n') {
-            progress.report(BuildEvent::Output(&pending[start..start + length]));
-            start += length + 1;
+        if let Some(end) = pending.iter().rposition(|byte| *byte == b'\n') {
+            progress.report(BuildEvent::Output(&pending[..end]));
+            pending.drain(..=end);
         }
-        pending.drain(..start);
 
         if pending.len() >= LINE_BYTES_MAX {
             progress.report(BuildEvent::Output(&std::mem::take(&mut pending)));
@@ -209,7 +207,7 @@ mod tests {
     use parking_lot::Mutex;
 
     #[tokio::test]
-    async fn reports_output_by_line() {
+    async fn reports_whole_lines() {
         let check = async |text: Vec<u8>, expected: &[usize]| {
             let reported = Mutex::new(Vec::new());
             let on_event = |event: BuildEvent<'_>| match event {
@@ -220,7 +218,7 @@ mod tests {
             assert_eq!(*reported.lock(), expected);
         };
 
-        check(b"a\n\nbcd\nef".to_vec(), &[1, 0, 3, 2]).await;
+        check(b"a\n\nbcd\nef".to_vec(), &[6, 2]).await;
         check(Vec::new(), &[]).await;
         check(vec![b'x'; LINE_BYTES_MAX + 5], &[LINE_BYTES_MAX, 5]).await;
     }

@@ -13,7 +13,7 @@ pub fn print_event(event: Event) {
         Event::Step { stage: Some(stage), number, of, text } => sanitize(&format!("[{stage} {number}/{of}] {text}")),
         Event::Step { stage: None, number, of, text } => sanitize(&format!("[{number}/{of}] {text}")),
         Event::Cached => "  CACHED".into(),
-        Event::Output(line) => format!("  {line}"),
+        Event::Output(lines) => format!("  {}", lines.replace('\n', "\n  ")),
         Event::Done { ms } => format!("  DONE {:.1}s", ms as f64 / 1000.0),
         Event::Note(text) => sanitize(&text),
         Event::Warning(text) => format!("warning: {}", sanitize(&text)),

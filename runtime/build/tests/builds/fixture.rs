@@ -128,7 +128,7 @@ pub async fn build_in(builder: &Builder, options: &BuildOptions) -> BuildOutput 
                 events.0.push(format!("[{stage}{number}/{of}] {text}"));
             }
             BuildEvent::Cached => events.0.iter_mut().next_back().into_iter().for_each(|step| step.push_str(" CACHED")),
-            BuildEvent::Output(line) => events.1.push(String::from_utf8_lossy(line).into_owned()),
+            BuildEvent::Output(lines) => events.1.extend(String::from_utf8_lossy(lines).split('\n').map(String::from)),
             BuildEvent::Warning(text) => events.2.push(text),
             BuildEvent::Pulling { .. }
             | BuildEvent::PullProgress(_)
