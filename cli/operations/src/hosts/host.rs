@@ -93,7 +93,7 @@ impl Host {
             hostname: value("hostname").to_lowercase(),
             boot_id: value("boot"),
             machine_id: value("machine"),
-            address: route_source(&route),
+            address: route.split(' ').skip_while(|word| *word != "src").nth(1).and_then(|word| word.parse().ok()),
             translated_from: self.translated_from().await,
             clock_offset_seconds,
             binaries: values("binary").map(String::from).collect(),
@@ -101,11 +101,6 @@ impl Host {
             installed,
             data_dir,
         })
-    }
-
-    /// The address from which it would connect to `destination`. `None` if it has no route.
-    pub async fn address_towards(&self, destination: IpAddr) -> anyhow::Result<Option<IpAddr>> {
-        Ok(route_source(&self.session.run(&format!("ip -o route get {destination} || true")).await?))
     }
 
     async fn translated_from(&self) -> Option<IpAddr> {
@@ -127,11 +122,6 @@ impl Host {
         let node = subject.and_then(|subject| subject.strip_prefix("system:node:").map(String::from));
         Ok(Some(Joined { role, ca, node }))
     }
-}
-
-/// The source address in the output of `ip route get`.
-fn route_source(route: &str) -> Option<IpAddr> {
-    route.split_whitespace().skip_while(|word| *word != "src").nth(1)?.parse().ok()
 }
 
 /// The context of the error for hosts that gave no root shell.

@@ -4,7 +4,6 @@ use super::binaries::{self, BinaryArgs, Program};
 use super::control::{Control, State};
 use super::host::{Facts, Host, collect, on_each};
 use super::layout::{self, Place};
-use super::private_network;
 use super::ssh::quote;
 use super::targets::{EXTERNAL_IP, InstallFlags, Target, first, key_name};
 use crate::polling::Poller;
@@ -19,7 +18,7 @@ use skiff_console::progress::ProgressArgs;
 use skiff_console::units::coarse_duration;
 use skiff_identity::Token;
 use skiff_json::Value;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -237,14 +236,7 @@ impl Machine<'_> {
             Some(address) => address,
             None => self.first_reachable(addresses).await?,
         };
-        let server = address.parse::<SocketAddr>();
-
-        let mut keys =
-            Keys::from_iter([(key.to_owned(), address.into()), ("token".to_owned(), token.to_string().into())]);
-        if let (Role::Server, Ok(server)) = (self.role, server) {
-            keys.extend(private_network::keys_towards(self.host, self.facts, &self.keys, server.ip()).await?);
-        }
-        Ok(keys)
+        Ok(Keys::from_iter([(key.to_owned(), address.into()), ("token".to_owned(), token.to_string().into())]))
     }
 
     async fn first_reachable(&self, addresses: &[String]) -> anyhow::Result<String> {
@@ -310,25 +302,6 @@ impl Machine<'_> {
         ensure!(has_no_node || is_node_ready, "the node {name} is not Ready");
         Ok(())
     }
-}
-
-/// Makes the first server of a new cluster advertise its `--node-ip`, if all other hosts reach that from theirs.
-pub async fn prefer_private_network(machines: &mut [Machine<'_>], founder: usize) -> anyhow::Result<()> {
-    let first = &machines[founder];
-    let Some(server) = private_network::address(first.facts, &first.keys) else { return Ok(()) };
-    if machines.len() == 1 {
-        return Ok(());
-    }
-
-    let mut added = Vec::new();
-    for machine in machines.iter() {
-        added.push(private_network::keys_towards(machine.host, machine.facts, &machine.keys, server).await?);
-    }
-
-    if added.iter().all(|keys| keys.contains_key("advertise")) {
-        machines[founder].keys.extend(added.swap_remove(founder));
-    }
-    Ok(())
 }
 
 /// Prints the result of [`Machine::check`] for each machine.

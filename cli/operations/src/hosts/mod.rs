@@ -16,7 +16,6 @@ pub mod kubeconfig;
 pub mod layout;
 pub mod machine;
 pub mod password;
-mod private_network;
 pub mod progress;
 pub mod ssh;
 pub mod targets;

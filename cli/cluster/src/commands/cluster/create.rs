@@ -112,7 +112,6 @@ async fn plan<'a>(
     let has_virtual_ip = facts[founder].setting(&targets[founder].keys, "virtual-ip").is_some();
     let roles = layout::roles(&places, options.servers.map(usize::from), has_virtual_ip)?;
     let mut machines = machine::prepare(hosts, facts, targets, &roles, &options.install).await?;
-    machine::prefer_private_network(&mut machines, founder).await?;
     choose_overlay(&mut machines, founder, &places);
     if !machines[founder].uses_wireguard() {
         options.install.ensure_no_nat(&places)?;
@@ -254,14 +253,8 @@ async fn join_others(control: &Control<'_>, plan: &Plan<'_>, args: &InstallArgs)
 /// The addresses at which the workstation may reach the API, with the best first.
 fn workstation_addresses(plan: &Plan) -> Vec<String> {
     let founder = &plan.machines[plan.founder];
-    let detected = founder.facts.address.map(|address| address.to_string());
-    let names = [
-        founder.setting("virtual-ip"),
-        founder.outside_name(),
-        founder.setting(EXTERNAL_IP),
-        founder.setting("advertise"),
-        detected,
-    ];
+    let own = founder.setting("advertise").or(founder.facts.address.map(|address| address.to_string()));
+    let names = [founder.setting("virtual-ip"), founder.outside_name(), founder.setting(EXTERNAL_IP), own];
     unique(names.iter().flatten().map(|name| api_address(founder, name)))
 }
 
