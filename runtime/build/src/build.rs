@@ -17,7 +17,6 @@ use crate::prepare::{Inputs, Origin, PreparedMounts};
 use crate::progress::{BuildEvent, Progress};
 use crate::state::{RunStep, StageState, Work};
 use crate::{layer, place, run, split};
-use parking_lot::{Mutex, MutexGuard};
 use skiff_context::messages::Settings;
 use skiff_context::tree::Query;
 use skiff_runtime::image::{Digest, ImageName, LayerRecord};
@@ -73,12 +72,11 @@ pub async fn execute(
         target,
         uncached_stages,
         built_stages: BTreeMap::new(),
-        new_entries: Mutex::default(),
     };
 
     let result = build.build_stages().await;
-    // Persist completed steps even after a failure.
-    let synced = builder.sync_cache(&mut build.new_entries());
+    // Persist completed steps even after a failure. A worker does that while it delivers the image.
+    let synced = if builder.sandbox.is_some() { Ok(()) } else { builder.sync_cache() };
     let state = result?;
     synced?;
 
@@ -105,8 +103,6 @@ struct Build<'a, O> {
     uncached_stages: Vec<usize>,
     /// Stages that are complete.
     built_stages: BTreeMap<usize, StageState>,
-    /// Cache entries that have not been synced to disk yet.
-    new_entries: Mutex<Vec<(String, CacheEntry)>>,
 }
 
 impl<O: BaseImages> Build<'_, O> {
@@ -205,29 +201,29 @@ impl<O: BaseImages> Build<'_, O> {
         }
     }
 
-    fn new_entries(&self) -> MutexGuard<'_, Vec<(String, CacheEntry)>> {
-        self.new_entries.lock()
-    }
-
     /// Looks up a key in the cache.
     fn find_cached(&self, stage: usize, key: &str) -> Option<StepResult> {
         let is_uncached = self.options.no_cache || self.uncached_stages.contains(&stage);
         let entry = if is_uncached { None } else { self.builder.cache.get(key, self.builder.images()) }?;
         if entry.boot.is_some() {
             // Another build created the entry and has not synced it.
-            self.new_entries().push((key.to_owned(), entry.clone()));
+            self.builder.new_entries.lock().push((key.to_owned(), entry.clone()));
         }
         Some(StepResult { entry, is_cached: true })
     }
 
     /// Caches a new result. It is valid for this boot immediately, and for later boots once synced.
     fn cache_result(&self, key: String, layer: Option<LayerRecord>) -> Result<StepResult> {
+        if let Some(layer) = &layer {
+            self.builder.start_sync(layer);
+        }
+
         let now = jiff::Timestamp::now().as_second();
         let created =
             jiff::Timestamp::from_second(self.options.source_date_epoch.unwrap_or(now)).unwrap_or_default().to_string();
         let entry = CacheEntry { layer, created, boot: Some(skiff_runtime::boot_id()) };
         self.builder.cache.put(&key, &entry)?;
-        self.new_entries().push((key, entry.clone()));
+        self.builder.new_entries.lock().push((key, entry.clone()));
         Ok(StepResult { entry, is_cached: false })
     }
 

@@ -8,12 +8,17 @@ use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::sandbox::Sandbox;
-use skiff_runtime::image::LayerCompression;
+use parking_lot::Mutex;
+use skiff_runtime::image::{LayerCompression, LayerRecord};
 use skiff_runtime::owned::ProcessDir;
 use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 use std::time::Duration;
+
+/// A smaller layer waits for the sync at the end of its build.
+const EARLY_SYNC_BYTES_MIN: u64 = 8 << 20;
 
 /// An open build data directory.
 pub struct Builder {
@@ -21,6 +26,10 @@ pub struct Builder {
     runtime: Runtime,
     images: ImageStore,
     pub(crate) cache: Cache,
+    /// The cache entries whose layers may not be on disk yet.
+    pub(crate) new_entries: Mutex<Vec<(String, CacheEntry)>>,
+    /// The syncs that run beside the next steps.
+    early_syncs: Mutex<Vec<JoinHandle<skiff_runtime::Result<()>>>>,
     process_dir: ProcessDir,
     /// Set for a build in the cluster.
     pub(crate) sandbox: Option<Sandbox>,
@@ -66,7 +75,16 @@ impl Builder {
         let digests = dir.join("digests");
         fs::create_dir_all(&digests).map_err(Error::io("make", &digests))?;
 
-        Ok(Builder { dir, runtime, images, cache, process_dir, sandbox })
+        Ok(Builder {
+            dir,
+            runtime,
+            images,
+            cache,
+            new_entries: Mutex::default(),
+            early_syncs: Mutex::default(),
+            process_dir,
+            sandbox,
+        })
     }
 
     /// Returns the store of built and pulled images.
@@ -107,12 +125,30 @@ impl Builder {
         self.dir.join("cache-sizes.json")
     }
 
+    /// Starts to write a large layer to disk, so that the end of the build has less to wait for.
+    pub(crate) fn start_sync(&self, layer: &LayerRecord) {
+        let mut syncs = self.early_syncs.lock();
+        if self.images.blob_bytes(&layer.blob) >= Some(EARLY_SYNC_BYTES_MIN)
+            && syncs.iter().all(JoinHandle::is_finished)
+        {
+            let store = self.images.clone();
+            syncs.push(std::thread::spawn(move || store.sync()));
+        }
+    }
+
     /// Syncs new layers to disk and marks their cache entries as durable.
-    pub(crate) fn sync_cache(&self, new_entries: &mut Vec<(String, CacheEntry)>) -> Result<()> {
+    pub(crate) fn sync_cache(&self) -> Result<()> {
+        let mut new_entries = self.new_entries.lock();
         if new_entries.is_empty() {
             return Ok(());
         }
+
+        // The kernel reports a write error only once.
+        for sync in self.early_syncs.lock().drain(..) {
+            sync.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
         self.images().sync()?;
+
         for (key, entry) in new_entries.drain(..) {
             self.cache.put(&key, &CacheEntry { boot: None, ..entry })?;
         }

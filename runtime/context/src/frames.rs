@@ -36,6 +36,13 @@ fn lengths(head: [u8; HEAD_BYTES]) -> io::Result<(usize, usize)> {
     Ok((message, data))
 }
 
+/// Has room for a part of a stream. A longer frame gets its memory only as its bytes arrive.
+fn buffer(head: [u8; HEAD_BYTES], (message, data): (usize, usize)) -> Vec<u8> {
+    let mut buffer = Vec::with_capacity(HEAD_BYTES + message + data.min(PART_BYTES));
+    buffer.extend(head);
+    buffer
+}
+
 pub fn encode(message: &Message, data: &[u8]) -> io::Result<Bytes> {
     let json = serde_json::to_vec(message)?;
     let head = ((json.len() as u64) << 32 | data.len() as u64).to_be_bytes();
@@ -59,7 +66,7 @@ impl Frame {
         input.read_exact(&mut head)?;
         let lengths = lengths(head)?;
 
-        let mut encoded = head.to_vec();
+        let mut encoded = buffer(head, lengths);
         input.take((lengths.0 + lengths.1) as u64).read_to_end(&mut encoded)?;
         Frame::decode(encoded.into(), lengths)
     }
@@ -69,7 +76,7 @@ impl Frame {
         input.read_exact(&mut head).await?;
         let lengths = lengths(head)?;
 
-        let mut encoded = head.to_vec();
+        let mut encoded = buffer(head, lengths);
         input.take((lengths.0 + lengths.1) as u64).read_to_end(&mut encoded).await?;
         Frame::decode(encoded.into(), lengths)
     }

@@ -20,6 +20,7 @@ use std::ffi::OsStr;
 use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::block_in_place;
 use unsynced::Unsynced;
@@ -83,9 +84,18 @@ fn run(dir: &Path, sandbox: &OsStr) -> Result<()> {
         let context = ClientContext::open(&link, builder.caches().join("context/files"))?;
         let base_images = AgentImages { link: &link, pull: job.settings.pull };
         let image = execute(&builder, &job.settings, file, &[], &context, &base_images, &report).await?;
+
+        let builder = Arc::new(builder);
+        let syncing = tokio::task::spawn_blocking({
+            let builder = builder.clone();
+            move || builder.sync_cache()
+        });
+        let stream = block_in_place(|| deliver(&link, builder.images(), &image))?;
+        syncing.await.map_err(failed)??;
         unsynced.clear().map_err(Error::io("write", dir))?;
 
-        block_in_place(|| deliver(&link, builder.images(), &image))
+        // The agent ends this process after that.
+        stream.finish().map_err(failed)
     })
 }
 
@@ -97,8 +107,8 @@ fn report(event: BuildEvent<'_>) {
     }
 }
 
-/// Sends the server the blobs that it lacks.
-fn deliver(link: &Link, store: &ImageStore, image: &ImageRecord) -> Result<()> {
+/// Sends the server the blobs that it lacks, in a stream that the caller finishes.
+fn deliver(link: &Link, store: &ImageStore, image: &ImageRecord) -> Result<StreamWriter<'static>> {
     let closure = store.closure(&image.manifest)?;
     let blobs = closure.iter().map(|blob| (blob.to_string(), store.blob_bytes(blob).unwrap_or(0))).collect();
     let present = match link.request(&Message::Built { manifest: image.manifest.to_string(), blobs }).map_err(failed)? {
@@ -108,7 +118,7 @@ fn deliver(link: &Link, store: &ImageStore, image: &ImageRecord) -> Result<()> {
 
     let mut stream = StreamWriter::new(&send);
     store.export_closure(&image.manifest, &["build".into()], &present, &mut stream)?;
-    stream.finish().map_err(failed)
+    Ok(stream)
 }
 
 /// The agent fetches base images, with the access that a pod of the namespace has.
