@@ -8,9 +8,8 @@ use crate::dockerfile::Copy;
 use crate::error::{Error, Result};
 use crate::state::RunStep;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use skiff_base::atomic::{AtomicFile, Durability};
-use skiff_context::tree::{Kind, Source};
+use skiff_context::tree::{Hasher, Kind, Source};
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::LayerRecord;
 use std::fs::{self, File};
@@ -32,12 +31,12 @@ pub struct CacheEntry {
 }
 
 /// Hashes a step's inputs. Each part is length-prefixed to avoid ambiguity.
-pub struct CacheKey(Sha256);
+pub struct CacheKey(Hasher);
 
 impl CacheKey {
     /// Starts a key for a step of this kind on these layers. `source_date_epoch` clamps file times.
     pub fn new(kind: &str, base_layers: &[LayerRecord], source_date_epoch: Option<i64>) -> CacheKey {
-        let mut key = CacheKey(Sha256::new());
+        let mut key = CacheKey(Hasher::default());
         key.add(VERSION);
         key.add(kind.as_bytes());
         key.add(format!("{source_date_epoch:?}").as_bytes());
@@ -47,7 +46,7 @@ impl CacheKey {
 
     /// Adds one part.
     pub fn add(&mut self, part: &[u8]) {
-        self.0.update((part.len() as u64).to_le_bytes());
+        self.0.update(&(part.len() as u64).to_le_bytes());
         self.0.update(part);
     }
 
@@ -111,7 +110,7 @@ impl CacheKey {
 
     /// Returns the key in hexadecimal.
     pub fn finish(self) -> String {
-        hex::encode(self.0.finalize())
+        hex::encode(self.0.finish())
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 const ENTRIES_MIN: usize = 4096;
 const BYTES_MIN: u64 = 16 << 20;
-const PARTS: usize = 24;
+const PARTS: usize = 32;
 /// Files of this size are rarely edited, and have parts of their own.
 const LARGE_FILE_BYTES: u64 = 1 << 20;
 const LARGE_FILE_PARTS: usize = 8;

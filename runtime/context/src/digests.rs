@@ -6,7 +6,7 @@
 use crate::error::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
 use skiff_base::atomic::{AtomicFile, Durability};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -24,9 +24,9 @@ type Version = [i64; 7];
 #[derive(Debug, Default)]
 pub struct DigestCache {
     file: Option<PathBuf>,
-    loaded: BTreeMap<Version, [u8; 32]>,
+    loaded: HashMap<Version, [u8; 32]>,
     /// The entries that this build used; only these are saved.
-    used: Mutex<BTreeMap<Version, [u8; 32]>>,
+    used: Mutex<HashMap<Version, [u8; 32]>>,
 }
 
 fn version(metadata: &Metadata) -> Version {
@@ -47,10 +47,13 @@ impl DigestCache {
             }
             Some((version, digest.try_into().ok()?))
         });
-        DigestCache { file: Some(file.to_owned()), loaded: entries.collect(), used: Mutex::default() }
+
+        let mut loaded = HashMap::with_capacity(bytes.len() / ENTRY_BYTES);
+        loaded.extend(entries);
+        DigestCache { file: Some(file.to_owned()), used: Mutex::new(HashMap::with_capacity(loaded.len())), loaded }
     }
 
-    fn used(&self) -> MutexGuard<'_, BTreeMap<Version, [u8; 32]>> {
+    fn used(&self) -> MutexGuard<'_, HashMap<Version, [u8; 32]>> {
         self.used.lock()
     }
 

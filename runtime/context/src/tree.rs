@@ -172,9 +172,10 @@ impl SourceTree<'_> {
         let mut pending = vec![root.to_owned()];
         while let Some(dir) = pending.pop() {
             let mut subdirectories = Vec::new();
+            let relative_dir = dir.strip_prefix(root).unwrap_or(&dir);
             for (name, metadata) in self.list(&dir)? {
-                let path = dir.join(name);
-                let relative = path.strip_prefix(root).unwrap_or(&path).to_owned();
+                let path = dir.join(&name);
+                let relative = relative_dir.join(name);
 
                 // An exception may re-include files in an ignored directory.
                 let is_ignored = self.ignore.ignores(&path);

@@ -80,6 +80,7 @@ impl Files {
             self.offered.insert(hash, Content::Page(page));
         }
 
+        self.offered.reserve(sources.iter().map(|source| source.entries.len()).sum());
         for entry in sources.into_iter().flat_map(|source| source.entries) {
             if let Kind::File(Some(hash)) = entry.kind {
                 self.offered.insert(hash, Content::File(entry.path));
