@@ -16,7 +16,7 @@ impl Unsynced {
             for entry in std::fs::read_dir(cache_dir)? {
                 let entry = entry?;
                 if entry.file_type()?.is_dir() {
-                    skiff_tree::remove_dir_all(&entry.path())?;
+                    skiff_tree::remove_dir_all(entry.path())?;
                 }
             }
         }
