@@ -13,7 +13,8 @@ mod registry;
 mod store;
 
 pub use auth::providers::CredentialProviders;
-pub use build::commit::{LayerCompression, ScratchDir};
+pub use build::commit::ScratchDir;
+pub use build::compression::LayerCompression;
 pub use build::from_files::ImageBuilder;
 pub use layer::peers::{LayerOffer, Peers};
 pub use layer::unpack::extract;

@@ -11,7 +11,7 @@ use super::closure_cache::ClosureCache;
 use super::index::{ImageRecord, Index, IndexFile, LayerRecord, PullAccess};
 use crate::error::{Context, Error, Result, on};
 use crate::image::auth::providers::CredentialProviders;
-use crate::image::build::commit::LayerCompression;
+use crate::image::build::compression::LayerCompression;
 use crate::image::layer::peers::Peers;
 use crate::owned::{ProcessDir, lock_dir};
 use crate::private;
