@@ -95,9 +95,9 @@ async fn pod_inherits_from_priority_class() -> anyhow::Result<()> {
     check(json!({}), Ok((7, lower))).await;
     check(json!({"priorityClassName": "batch"}), Ok((-5, "Never"))).await;
     check(json!({"priorityClassName": "batch", "priority": -5}), Ok((-5, "Never"))).await;
-    check(json!({"priorityClassName": "batch", "priority": 9}), Err("must not be provided in pod spec")).await;
+    check(json!({"priorityClassName": "batch", "priority": 9}), Err("priority class gives -5")).await;
     check(json!({"priorityClassName": "batch", "preemptionPolicy": "Never"}), Ok((-5, "Never"))).await;
-    check(json!({"priorityClassName": "batch", "preemptionPolicy": lower}), Err("computed Never")).await;
+    check(json!({"priorityClassName": "batch", "preemptionPolicy": lower}), Err("gives Never")).await;
     check(json!({"priorityClassName": "none"}), Err("no PriorityClass with name none was found")).await;
 
     let second = class("other", json!({"value": 1, "globalDefault": true})).await.expect_err("there is one already");

@@ -197,7 +197,7 @@ async fn rejects_invalid_crd() -> anyhow::Result<()> {
         "two stored versions",
         "/spec/versions/0/storage",
         json!(true),
-        "must have exactly one version marked as storage version",
+        "set `storage` to true on one version and to false on all others",
     )
     .await?;
     check("one version twice", "/spec/versions/0/name", json!("v1"), "must contain unique version names").await?;

@@ -75,7 +75,7 @@ fn undecodable_body(error: &skiff_json::Error) -> Status {
 }
 
 fn not_a_map(value: &Value) -> Status {
-    let text = format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", kind_of(value));
+    let text = format!("a merge patch must be a JSON object, but this is a JSON {}", kind_of(value));
     Status::bad_request(format!("error decoding patch: {text}"))
 }
 

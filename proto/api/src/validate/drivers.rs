@@ -47,9 +47,9 @@ pub(crate) fn driver(errors: &mut Errors, object: &Value) {
         }
         if let Some(seconds) = int(request, "expirationSeconds").filter(|seconds| !TOKEN_SECONDS.contains(seconds)) {
             let detail = if seconds < 600 {
-                "may not specify a duration less than 10 minutes"
+                "a token must last at least 600 seconds"
             } else {
-                "may not specify a duration larger than 2^32 seconds"
+                "a token can last at most 4294967296 seconds"
             };
             errors.push(FieldError::invalid(request_path.child("expirationSeconds"), seconds, detail));
         }
@@ -260,7 +260,7 @@ mod tests {
         check(
             driver,
             csi_driver(json!({"tokenRequests": tokens})),
-            &["less than 10 minutes", "[1].audience: Duplicate"],
+            &["at least 600 seconds", "[1].audience: Duplicate"],
         );
 
         let old = || csi_driver(json!({"attachRequired": true, "podInfoOnMount": true}));

@@ -22,7 +22,7 @@ pub(crate) fn label_requirement(errors: &mut Errors, term: &Value, path: &Path) 
     match text(term, "operator") {
         "In" | "NotIn" => {
             if values.is_empty() {
-                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                let detail = "the operators In and NotIn need at least one value";
                 errors.push(FieldError::required(path.child("values"), detail));
             }
         }
@@ -119,7 +119,7 @@ fn requirement_shape(errors: &mut Errors, requirement: &Value, path: &Path) {
         }
         "Exists" | "DoesNotExist" => {
             if !values.is_empty() {
-                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                let detail = "the operators Exists and DoesNotExist take no values; remove them";
                 errors.push(FieldError::forbidden(path.child("values"), detail));
             }
         }

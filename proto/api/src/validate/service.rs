@@ -201,7 +201,7 @@ fn load_balancer(errors: &mut Errors, spec: &Value, path: &Path) {
     if !list(spec, "loadBalancerSourceRanges").is_empty() {
         let ranges_path = path.child("LoadBalancerSourceRanges");
         if !is_load_balancer {
-            errors.push(FieldError::forbidden(&ranges_path, "may only be used when `type` is 'LoadBalancer'"));
+            errors.push(FieldError::forbidden(&ranges_path, "only a LoadBalancer Service has source ranges"));
         }
         for (i, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
             let range = range.as_str().unwrap_or_default();
@@ -214,7 +214,7 @@ fn load_balancer(errors: &mut Errors, spec: &Value, path: &Path) {
     }
     if some(spec, "allocateLoadBalancerNodePorts").is_some() && !is_load_balancer {
         let allocate_path = path.child("allocateLoadBalancerNodePorts");
-        errors.push(FieldError::forbidden(allocate_path, "may only be used when `type` is 'LoadBalancer'"));
+        errors.push(FieldError::forbidden(allocate_path, "only a LoadBalancer Service has this field; remove it"));
     }
 
     if let Some(class) = some(spec, "loadBalancerClass").and_then(Value::as_str) {

@@ -285,8 +285,7 @@ pub fn token(
     let Some(pod) = pod else { return Err(Status::not_found("", "pods", bound("name"))) };
     if meta::uid(pod) != bound("uid") {
         return reject(&format!(
-            "the UID in the bound object reference ({}) does not match the UID in record. The object might have been deleted and then \
-             recreated",
+            "spec.boundObjectRef.uid is {}, but the pod of that name has another UID; read the pod again",
             bound("uid")
         ));
     }
@@ -461,7 +460,7 @@ mod tests {
             (request("Pod", "u", json!(["other"])), Some(pod("n1")), "audience \"other\" not found in pod spec volume"),
             (request("Pod", "u", json!(["vault", ""])), Some(pod("n1")), "node may only request 0 or 1 audiences"),
             (request("Pod", "u", json!([])), Some(pod("n2")), "scheduled on a different node"),
-            (request("Pod", "v", json!([])), Some(pod("n1")), "does not match the UID in record"),
+            (request("Pod", "v", json!([])), Some(pod("n1")), "has another UID"),
             (request("Pod", "", json!([])), Some(pod("n1")), "without a uid"),
             (request("Pod", "u", json!([])), None, "not found"),
             (request("Secret", "u", json!([])), None, "not bound to a pod"),

@@ -169,10 +169,8 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
     if let Some(requested) = meta::i64_at(pod, &["spec", "priority"])
         && requested != value
     {
-        let reason = format!(
-            "the integer value of priority ({requested}) must not be provided in pod spec; priority admission controller computed \
-             {value} from the given PriorityClass name"
-        );
+        let reason =
+            format!("spec.priority is {requested}, but the pod's priority class gives {value}; remove spec.priority");
         return Err(admission.forbidden(meta::name(pod), &reason));
     }
     pod["spec"]["priority"] = json!(value);
@@ -181,8 +179,8 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         && requested != policy
     {
         let reason = format!(
-            "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; priority admission controller \
-             computed {policy} from the given PriorityClass name"
+            "spec.preemptionPolicy is {requested}, but the pod's priority class gives {policy}; \
+             remove spec.preemptionPolicy"
         );
         return Err(admission.forbidden(meta::name(pod), &reason));
     }

@@ -99,7 +99,7 @@ impl Policy {
             }
             let is_resource_rule = !rule.resources.is_empty() || !rule.namespaces.is_empty();
             if is_resource_rule && !rule.non_resource_urls.is_empty() {
-                let detail = "rules cannot apply to both regular resources and non-resource URLs";
+                let detail = "cannot share a rule with resources or namespaces; write two rules";
                 problems.push(FieldError::forbidden(field_path("nonResourceURLs"), detail));
             }
         }

@@ -61,8 +61,8 @@ pub async fn impersonate(
         }
         let names = groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(", ");
         return Err(Status::bad_request(format!(
-            "requested &user.DefaultInfo{{Name:\"\", UID:{uid:?}, Groups:[]string{{{names}}}, Extra:map[string][]string(nil)}} without \
-             impersonating a user name"
+            "impersonation needs a user, but the request has none (UID {uid:?}, groups [{names}]); \
+             add --as or the Impersonate-User header"
         )));
     }
 

@@ -48,8 +48,7 @@ impl DeleteOptions {
         let kind = meta::kind(&body);
         if !kind.is_empty() && kind != "DeleteOptions" {
             return Err(Status::bad_request(format!(
-                "no kind {kind:?} is registered for version {version:?} in scheme \
-                 \"pkg/apis/meta/internalversion/scheme/register.go:27\""
+                "the body of a delete must be DeleteOptions, but it has kind {kind:?} and apiVersion {version:?}"
             )));
         }
 

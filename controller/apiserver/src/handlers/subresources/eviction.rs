@@ -29,7 +29,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let mut eviction = decode::object_of(call, &eviction_kind)?;
     let name = call.info.name.clone();
     if meta::name(&eviction) != name {
-        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
+        return Err(Status::bad_request("the Eviction's metadata.name must be the pod's name from the request path"));
     }
     Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut eviction).await?;
 

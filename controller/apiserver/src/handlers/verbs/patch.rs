@@ -47,7 +47,7 @@ impl Document {
                 Value::Null => Err(Status::bad_request("Invalid JSON Patch")),
                 Value::Object(_) => Ok(value),
                 other => Err(decode_error(format!(
-                    "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
+                    "a merge patch must be a JSON object, but this is a JSON {}",
                     json_type(&other)
                 ))),
             }
@@ -67,9 +67,8 @@ impl Document {
             MERGE => Ok(Document::Merge(parse_object(bytes)?)),
             STRATEGIC => Ok(Document::Strategic(parse_object(bytes)?)),
             APPLY => {
-                let document = document::yaml(bytes).map_err(|problem| {
-                    Status::bad_request(format!("error decoding YAML: error converting YAML to JSON: {problem}"))
-                })?;
+                let document = document::yaml(bytes)
+                    .map_err(|problem| Status::bad_request(format!("the apply patch is not valid YAML: {problem}")))?;
                 Ok(Document::Apply(document.value))
             }
             "application/apply-patch+cbor" => {

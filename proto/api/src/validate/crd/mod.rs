@@ -101,7 +101,7 @@ pub(crate) fn spec(errors: &mut Errors, object: &Value) {
         errors.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
     }
     if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
-        let detail = "must have exactly one version marked as storage version";
+        let detail = "set `storage` to true on one version and to false on all others";
         errors.push(FieldError::invalid_without_value(path.child("versions"), detail));
     }
 

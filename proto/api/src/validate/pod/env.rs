@@ -200,7 +200,7 @@ pub(crate) fn env_from(errors: &mut Errors, container: &Value, path: &Path) {
         match source_count {
             0 => errors.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
             1 => {}
-            _ => errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),
+            _ => errors.push(FieldError::invalid(path, "", "has both `configMapRef` and `secretRef`; split it in two")),
         }
     }
 }

@@ -160,7 +160,7 @@ fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
                 errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name, detail));
             }
             Some("") => {
-                let detail = "must be set when AppArmor type is Localhost";
+                let detail = "is empty; name an AppArmor profile that is loaded on the node";
                 errors.push(FieldError::required(profile_path.child("localhostProfile"), detail));
             }
             Some(_) => {}

@@ -234,7 +234,7 @@ fn token(errors: &mut Errors, source: &Value, path: &Path, projected: &Path) {
         errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
     if seconds > 1 << 32 {
-        let detail = "may not specify a duration larger than 2^32 seconds";
+        let detail = "a token can last at most 4294967296 seconds";
         errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
 
