@@ -66,7 +66,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let pods = PodManager::start(config, manager::dependencies(agent)?, agent.statics.level(), reporter).await?;
     let pods = Arc::new(pods);
     agent.dataplane.started().await;
-    spawn_pod_tasks(&tasks, &pods, reports, settings)?;
+    let history = History::new(agent);
+    spawn_pod_tasks(&tasks, &pods, reports, settings, history.clone())?;
 
     encryption::load_key(agent).await?;
     spawn_network_tasks(&tasks);
@@ -77,9 +78,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let node_ips = agent.node_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     tracing::info!(node = %agent.options.node, %node_ips, pod_cidr = %agent.welcome.pod_cidr, "node is running");
     tokio::select! {
-        () = wait_for_stop(agent) => Ok(()),
-        halted = agent.link.halted(&agent.options.data_dir) => halted,
+        () = wait_for_stop(agent) => history.flush().await,
+        halted = agent.link.halted(&agent.options.data_dir) => halted?,
     }
+    Ok(())
 }
 
 fn spawn_link_tasks(tasks: &Tasks<Link>) {
@@ -113,6 +115,7 @@ fn spawn_pod_tasks(
     pods: &PodManager,
     reports: mpsc::Receiver<Report>,
     settings: Value,
+    history: Arc<History>,
 ) -> anyhow::Result<()> {
     let agent = *tasks.context();
     let Agent { options, link, .. } = agent;
@@ -121,7 +124,6 @@ fn spawn_pod_tasks(
     let admin = admin.merge(crate::builds::routes(agent, pods.build_pods()));
     let admin = admin.merge(crate::pods::image_copies::routes(agent));
     let admin = admin.merge(crate::health::probes::routes());
-    let history = History::new(agent);
     let api = tasks.with(kubelet_api(agent, pods, settings, history.clone()));
 
     tasks.spawn("pod-reports", move |agent| agent.statics.forward_reports(reports.clone()));

@@ -161,6 +161,7 @@ def test_a_machine_that_is_off_leaves_a_gap_and_tenants_see_only_their_own(bench
 
     off = wait_for_next_minute()
     assert requests_at(busy) == (20, False)
+    agent.stop()
     agent.power_off()
     report = history(bench, cluster.kubeconfig)
     assert list(report["missing"]) == ["a1"] and workload(report, "web")["total"]["incomplete"]

@@ -1,7 +1,7 @@
 //! Records this node's part of the history, and serves it to the servers. See `docs/tasks/history.md`.
 //!
-//! Only the current minute is in memory. Its usage comes from the samples that the agent takes anyway. Its requests
-//! stay in the data plane process until it ends, so a restart of the agent loses none.
+//! Only the last few minutes are in memory. Their usage comes from the samples that the agent takes anyway. A minute's
+//! requests stay in the data plane process until it ends, so a restart of the agent loses none.
 
 mod frame;
 mod store;
@@ -31,6 +31,8 @@ use usage::Tracker;
 
 /// The requests of a longer absence of the agent belong to no particular minute, and become a gap.
 const TRAFFIC_MS_MAX: u64 = 150_000;
+/// A hung disk must not keep the agent from stopping.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct History {
     agent: &'static Agent,
@@ -84,6 +86,18 @@ impl History {
         }
     }
 
+    /// Writes the finished minutes that are still in memory, before the agent stops.
+    pub async fn flush(&self) {
+        let flush = async {
+            let mut writer = self.writer.clone().lock_owned().await;
+            anyhow::Ok(spawn_blocking(move || writer.flush()).await??)
+        };
+
+        if let Err(error) = tokio::time::timeout(FLUSH_TIMEOUT, flush).await.map_err(anyhow::Error::from).flatten() {
+            tracing::warn!("cannot write the last minutes of the history to {}: {error:#}", self.dir.display());
+        }
+    }
+
     async fn with_traffic(&self, mut frame: Frame, reading: Reading) -> Frame {
         frame.coverage.nodes = self.agent.routed_peers.borrow().as_ref().map_or(0, |peers| peers.len() as u64) + 1;
         if let Some(counts) = self.agent.dataplane.sites(reading).await
@@ -105,15 +119,15 @@ async fn respond(
     Json(query): Json<NodeQuery>,
 ) -> Result<Json<NodeReport>, (StatusCode, String)> {
     let turn = history.reader.clone().lock_owned().await;
-    let current = {
-        let _writer = history.writer.lock().await;
+    let (unwritten, current) = {
+        let writer = history.writer.lock().await;
         let minute = history.current.lock().clone();
-        history.with_traffic(minute, Reading::Peek).await
+        (writer.unwritten().to_vec(), history.with_traffic(minute, Reading::Peek).await)
     };
 
     let reading = spawn_blocking(move || {
         let _turn = turn;
-        store::read(&history.dir, &query, current)
+        store::read(&history.dir, &query, &unwritten, current)
     });
     match reading.await {
         Ok(Ok(report)) => Ok(Json(report)),

@@ -1,7 +1,7 @@
 //! The files of a node's history. `HOUR` counts from the Unix epoch.
 //!
 //! ```text
-//!   HOUR.minutes    a frame for each minute, appended without a sync
+//!   HOUR.minutes    a frame for each minute, appended in batches without a sync
 //!   HOUR.quarters   four frames, derived from those once the hour is over
 //! ```
 //!
@@ -10,7 +10,8 @@
 
 use super::frame::Frame;
 use skiff_base::atomic::{AtomicFile, Durability};
-use skiff_routes::history::{Counts, Coverage, HOUR, InvalidQuery, Key, NodeQuery, NodeReport, POINTS_MAX, QUARTER};
+use skiff_routes::history::{Counts, Coverage, InvalidQuery, Key, NodeQuery, NodeReport, POINTS_MAX};
+use skiff_routes::history::{HOUR, MINUTE, QUARTER};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -19,6 +20,8 @@ use std::path::{Path, PathBuf};
 const MINUTES: Tier = Tier { suffix: ".minutes", files_max: 25, bytes_max: 28_000_000 };
 const QUARTERS: Tier = Tier { suffix: ".quarters", files_max: 169, bytes_max: 16_000_000 };
 const FILE_BYTES_MAX: u64 = 4_000_000;
+/// An append of any size costs ext4 about 40 kB of journal and metadata. This many seconds share one.
+const BATCH: u64 = 3 * MINUTE;
 
 struct Tier {
     suffix: &'static str,
@@ -67,20 +70,47 @@ pub struct Writer {
     dir: PathBuf,
     /// The hour whose file is known to end with a complete frame.
     intact_hour: Option<u64>,
+    /// The number of the latest minute's batch, which lies within one hour.
+    batch: u64,
+    unwritten: Vec<u8>,
 }
 
 impl Writer {
     pub fn new(dir: PathBuf) -> Writer {
-        Writer { dir, intact_hour: None }
+        Writer { dir, intact_hour: None, batch: 0, unwritten: Vec::new() }
     }
 
+    /// Adds a minute, and writes its batch if that is complete.
     pub fn append(&mut self, minute: Frame) -> io::Result<()> {
-        let hour = minute.start / HOUR;
+        let batch = minute.start / BATCH;
+        let is_last = (minute.start + MINUTE).is_multiple_of(BATCH);
+        // A step of the clock can skip the end of a batch.
+        if batch != self.batch {
+            self.flush()?;
+        }
+
+        self.batch = batch;
+        self.unwritten.extend(minute.into_bytes()?);
+        if is_last { self.flush() } else { Ok(()) }
+    }
+
+    /// The encoded frames that are in no file yet.
+    pub fn unwritten(&self) -> &[u8] {
+        &self.unwritten
+    }
+
+    /// If this fails, the unwritten minutes become a gap.
+    pub fn flush(&mut self) -> io::Result<()> {
+        let bytes = std::mem::take(&mut self.unwritten);
+        if bytes.is_empty() {
+            return Ok(());
+        }
+
+        let hour = self.batch * BATCH / HOUR;
         if self.intact_hour.take() != Some(hour) {
             begin_hour(&self.dir, hour)?;
         }
 
-        let bytes = minute.into_bytes()?;
         let mut file = File::options().append(true).open(MINUTES.path(&self.dir, hour))?;
         if file.metadata()?.len() + bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other("this node has too many sites and workloads; the rest of this hour is a gap"));
@@ -137,8 +167,9 @@ pub enum ReadError {
     Disk(io::Error),
 }
 
-/// Adds up the current minute and the stored frames before it. It holds one file in memory at a time.
-pub fn read(dir: &Path, query: &NodeQuery, current: Frame) -> Result<NodeReport, ReadError> {
+/// Adds up the current minute, the [unwritten](Writer::unwritten) ones, and the stored frames before them. It holds one
+/// file in memory at a time.
+pub fn read(dir: &Path, query: &NodeQuery, mut unwritten: &[u8], current: Frame) -> Result<NodeReport, ReadError> {
     let window = query.filter.window(query.now).map_err(ReadError::Query)?;
     let mut coverage = vec![Coverage::default(); window.steps];
     let mut series = BTreeMap::<Key, BTreeMap<usize, Counts>>::new();
@@ -156,6 +187,12 @@ pub fn read(dir: &Path, query: &NodeQuery, current: Frame) -> Result<NodeReport,
         Ok(())
     };
 
+    let mut stored_until = current.start;
+    while let Some(frame) = Frame::split_off(&mut unwritten) {
+        stored_until = stored_until.min(frame.start);
+        add(frame)?;
+    }
+
     for hour in window.from / HOUR..=query.now / HOUR {
         let is_coarse = window.step.is_multiple_of(QUARTER) && QUARTERS.path(dir, hour).exists();
         let tier = if is_coarse { QUARTERS } else { MINUTES };
@@ -163,8 +200,8 @@ pub fn read(dir: &Path, query: &NodeQuery, current: Frame) -> Result<NodeReport,
 
         let mut rest = bytes.as_slice();
         while let Some(frame) = Frame::split_off(&mut rest) {
-            // The current minute may have been stored meanwhile.
-            if frame.start < current.start {
+            // The minutes from memory may have been stored meanwhile.
+            if frame.start < stored_until {
                 add(frame)?;
             }
         }

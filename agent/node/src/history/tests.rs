@@ -30,30 +30,67 @@ fn minute_with_a_restart(start: u64) -> Frame {
     frame
 }
 
-fn read(dir: &Path, namespace: &str, now: u64, period: u64, step: u64) -> NodeReport {
+/// Stores minutes as one run of an agent does.
+fn record(dir: &Path, starts: &[u64]) {
+    let mut writer = Writer::new(dir.into());
+    for start in starts {
+        writer.append(minute_with_a_restart(*start)).unwrap();
+    }
+    writer.flush().unwrap();
+}
+
+fn query(namespace: &str, now: u64, period: u64, step: u64) -> NodeQuery {
     let filter = Filter {
         namespace: namespace.into(),
         since_seconds: Some(period),
         step_seconds: Some(step),
         ..Filter::default()
     };
-    store::read(dir, &NodeQuery { filter, now, not_before: 0 }, Frame::at(now)).unwrap()
+    NodeQuery { filter, now, not_before: 0 }
+}
+
+fn read(dir: &Path, namespace: &str, now: u64, period: u64, step: u64) -> NodeReport {
+    store::read(dir, &query(namespace, now, period, step), &[], Frame::at(now)).unwrap()
+}
+
+fn restarts(report: &NodeReport) -> u64 {
+    report.series.iter().flat_map(|(_, points)| points.values()).map(|counts| counts.restarts).sum()
+}
+
+#[test]
+fn minutes_are_written_in_batches_and_read_once() {
+    let dir = skiff_test_support::temp_dir("history");
+    let mut writer = Writer::new(dir.path().into());
+
+    // The clock skips the end of the second batch.
+    for (minute, expected_stored, expected_total) in [(0, 0, 1), (1, 0, 2), (2, 3, 3), (3, 3, 4), (7, 4, 5)] {
+        writer.append(minute_with_a_restart(START + minute * MINUTE)).unwrap();
+
+        let now = START + (minute + 1) * MINUTE;
+        let total = store::read(dir.path(), &query("shop", now, HOUR, MINUTE), writer.unwritten(), Frame::at(now));
+        assert_eq!(restarts(&read(dir.path(), "shop", now, HOUR, MINUTE)), expected_stored, "{minute}");
+        assert_eq!(restarts(&total.unwrap()), expected_total, "{minute}");
+    }
+
+    let unwritten = writer.unwritten().to_vec();
+    writer.flush().unwrap();
+    let now = START + 8 * MINUTE;
+    let overtaken = store::read(dir.path(), &query("shop", now, HOUR, MINUTE), &unwritten, Frame::at(now));
+    assert_eq!(restarts(&overtaken.unwrap()), 5, "a write during a query counts nothing twice");
 }
 
 #[test]
 fn a_torn_write_costs_one_minute() {
     for zeros in [0, 3, 5000] {
         let dir = skiff_test_support::temp_dir("history");
-        let mut writer = Writer::new(dir.path().into());
-        writer.append(minute_with_a_restart(START)).unwrap();
-        writer.append(minute_with_a_restart(START + MINUTE)).unwrap();
+        record(dir.path(), &[START, START + MINUTE]);
 
         let path = dir.path().join(format!("{}.minutes", START / HOUR));
         let mut bytes = fs::read(&path).unwrap();
         bytes.truncate(bytes.len() - 12);
         bytes.resize(bytes.len() + zeros, 0);
         fs::write(path, bytes).unwrap();
-        Writer::new(dir.path().into()).append(minute_with_a_restart(START + 2 * MINUTE)).unwrap();
+        record(dir.path(), &[START + 2 * MINUTE]);
 
         let report = read(dir.path(), "shop", START + 3 * MINUTE, 3 * MINUTE, MINUTE);
         let observed: Vec<_> = report.coverage.iter().map(|coverage| coverage.usage_ms).collect();
@@ -65,12 +102,12 @@ fn a_torn_write_costs_one_minute() {
 fn both_resolutions_agree_across_restarts_and_a_wrong_clock() {
     let dir = skiff_test_support::temp_dir("history");
     for start in [START, START + 99 * WEEK, START + MINUTE, MINUTE, START + QUARTER, START + HOUR] {
-        Writer::new(dir.path().into()).append(minute_with_a_restart(start)).unwrap();
+        record(dir.path(), &[start]);
     }
 
     for step in [MINUTE, QUARTER, HOUR] {
         let report = read(dir.path(), "shop", START + 2 * HOUR, DAY, step);
-        assert_eq!(report.series[0].1.values().map(|counts| counts.restarts).sum::<u64>(), 4, "{step}");
+        assert_eq!(restarts(&report), 4, "{step}");
     }
 }
 
@@ -167,6 +204,9 @@ fn lengths(dir: &Path) -> BTreeMap<(PathBuf, u64), u64> {
 mod long {
     use super::*;
 
+    /// What ext4 writes for an append besides its data: two commits of the journal, the inode and the allocation.
+    const METADATA_PAGES: u64 = 11;
+
     #[test]
     #[ignore = "long"]
     fn a_week_of_100_workloads_stays_within_its_budget() {
@@ -185,9 +225,8 @@ mod long {
 
             let current = lengths(dir.path());
             for (file, length) in current.iter().filter(|(file, length)| previous.get(*file) != Some(*length)) {
-                // Every page that the append touched, and one each for the inode and the journal.
-                let pages = length.div_ceil(PAGE) - previous.get(file).map_or(0, |length| length / PAGE) + 2;
-                *writes_by_hour.entry(start / HOUR).or_default() += pages * PAGE;
+                let pages = length.div_ceil(PAGE) - previous.get(file).map_or(0, |length| length / PAGE);
+                *writes_by_hour.entry(start / HOUR).or_default() += (pages + METADATA_PAGES) * PAGE;
             }
             disk = disk.max(current.values().map(|length| length.next_multiple_of(PAGE)).sum());
             memory = memory.max(resident_bytes().saturating_sub(initial_memory));
