@@ -49,7 +49,7 @@ pub async fn list_servers_in_kubeconfig(server: Arc<ServerState>) -> TaskResult 
             write_admin_kubeconfig(&server)?;
             listed = current;
         }
-        tokio::time::sleep(MEMBERS_INTERVAL).await;
+        skiff_daemon::polling::next_round(MEMBERS_INTERVAL).await;
     }
 }
 

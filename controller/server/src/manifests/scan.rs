@@ -15,10 +15,9 @@ pub fn scan(root: &Path) -> BTreeMap<PathBuf, Stamp> {
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         // A link can lead back to a parent.
-        let Some(canonical) = directory.canonicalize().ok().filter(|canonical| !visited.contains(canonical)) else {
-            continue;
-        };
-        visited.push(canonical);
+        let identity = directory.metadata().map(|meta| (meta.dev(), meta.ino()));
+        let Some(identity) = identity.ok().filter(|identity| !visited.contains(identity)) else { continue };
+        visited.push(identity);
 
         let entries = match std::fs::read_dir(&directory) {
             Ok(entries) => entries,

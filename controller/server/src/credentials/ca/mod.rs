@@ -37,10 +37,40 @@ async fn read(store: &ObjectStore, key: &str) -> anyhow::Result<Option<bytes::By
 
 /// Applies the cluster's current rotation step, for the life of the process.
 pub async fn follow(server: Arc<ServerState>) -> TaskResult {
+    let mut synced = None;
     loop {
-        sync_once(&server).await.context("applying the CA rotation step")?;
+        let inputs = Some(Inputs::read(&server).await?);
+        if inputs != synced {
+            sync_once(&server).await.context("applying the CA rotation step")?;
+            synced = inputs;
+        }
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
+}
+
+/// All that a sync depends on. Comparing it is much cheaper than parsing the certificates.
+#[derive(PartialEq)]
+struct Inputs {
+    step: Option<bytes::Bytes>,
+    report: Option<bytes::Bytes>,
+    bundle: String,
+    issuer: String,
+    certificate: String,
+}
+
+impl Inputs {
+    async fn read(server: &ServerState) -> anyhow::Result<Inputs> {
+        let step = read(&server.objects, STEP).await?;
+        let report = read(&server.objects, &report_key(server)).await?;
+
+        let bundle = server.cluster_ca.bundle();
+        let issuer = server.cluster_ca.ca().certificate().to_string();
+        Ok(Inputs { step, report, bundle, issuer, certificate: server.own.pair().certificate })
+    }
+}
+
+fn report_key(server: &ServerState) -> String {
+    format!("{REPORTS}{:x}", server.store.id())
 }
 
 async fn sync_once(server: &ServerState) -> anyhow::Result<()> {
@@ -72,7 +102,7 @@ fn ensure_step(server: &ServerState, step: Option<&Rotation>) -> anyhow::Result<
 /// Records this server's rotation state in the store, after it has taken effect.
 async fn report(server: &ServerState) -> anyhow::Result<()> {
     let fingerprint = skiff_identity::trust_fingerprint(&server.cluster_ca.bundle(), &server.own.pair().certificate);
-    let key = format!("{REPORTS}{:x}", server.store.id());
+    let key = report_key(server);
     if read(&server.objects, &key).await?.as_deref() != Some(fingerprint.as_bytes()) {
         // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
         server.store.barrier().await?;
