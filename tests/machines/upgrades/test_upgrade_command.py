@@ -9,6 +9,7 @@ import os
 import re
 import signal
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from harness.bench import (
     http_get,
     run,
     service,
+    unprobed_pod,
     wait_until,
     web_pod,
     workload,
@@ -63,18 +65,22 @@ def release(module_bench):
     return release
 
 
+def last_release(release: Callable[..., Path]) -> Path:
+    return release("earlier", lambda _: Path(require_variable("SKIFF_RELEASE_0_4")).read_bytes())
+
+
 def without_agent_flag(content):
     return content.replace(AGENT_FLAG.encode(), AGENT_FLAG.upper().encode())
 
 
-def start_cluster(bench, release, servers):
+def start_cluster(bench, release, servers, installed=None):
     """Servers and one agent, each with its own installed binary, and a web pod on every node."""
     boot = bench.boot
 
     def boot_with_binary(name, *kind):
         machine = boot(name, *kind)
         (machine.var_lib / "bin").mkdir()
-        os.link(release("first"), machine.var_lib / "bin/skiff")
+        os.link(installed or release("first"), machine.var_lib / "bin/skiff")
         return machine
 
     bench.boot = boot_with_binary
@@ -300,7 +306,7 @@ def test_the_leader_finishes_an_upgrade_and_the_client_one_with_an_earlier_relea
     wait_until("it ends without its command", lambda: cluster.get("/skiff/operations")[0]["state"] == "done", 240)
     assert_runs(cluster, "second")
 
-    earlier = release("earlier", lambda _: Path(require_variable("SKIFF_RELEASE_0_4")).read_bytes())
+    earlier = last_release(release)
     for binary in (earlier, release("first")):
         assert upgrade(cluster, binary).stdout.startswith("upgraded 2 of 2 machines")
         assert_runs(cluster, binary.name)
@@ -308,6 +314,19 @@ def test_the_leader_finishes_an_upgrade_and_the_client_one_with_an_earlier_relea
     bench.run(earlier, *command(cluster, release("second"))[1:], timeout=600)
     assert_runs(cluster, "second")
     assert len(cluster.get("/skiff/operations")) == 1
+
+
+@pytest.mark.long
+def test_three_servers_upgrade_from_the_last_release_and_roll_back_under_load(bench, release):
+    earlier = last_release(release)
+    cluster = start_cluster(bench, release, 3, earlier)
+    cluster.apply(workload("StatefulSet", "db", unprobed_pod(0)))
+    cluster.wait_for_pods(1, "db")
+
+    with undisturbed(cluster):
+        for binary in (release("first"), earlier):
+            assert upgrade(cluster, binary).stdout.startswith("upgraded 4 of 4 machines")
+            assert_runs(cluster, binary.name)
 
 
 @pytest.mark.long
