@@ -1,21 +1,18 @@
-"""Measures `compose up` beside Docker Compose, each on its own test machine. Run it as root, on an idle host:
-
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark compose
+"""Measures `compose up` beside Docker Compose, each on its own test machine.
 
 An operation ends when the command has returned and every service answers on its published port with the new settings.
 CPU is that of the whole machine: the client, the daemons and the containers.
 """
 
 import argparse
-import collections
 import contextlib
 import json
-import os
-import statistics
 import tempfile
 import time
 from pathlib import Path
 
+from benchmarks.recording import recording
+from benchmarks.results import SKIFF
 from harness.bench import Bench, http_get, network_of, wait_until
 from harness.compose_hosts import NEEDS_DOCKER, Docker, Skiff, has_docker, server
 
@@ -57,10 +54,6 @@ def measure(host, project):
         yield name, seconds, host.machine.cpu_seconds() - cpu
 
 
-def summary(samples):
-    return f"{statistics.median(samples):.2f} s ({min(samples):.2f} to {max(samples):.2f})"
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
@@ -68,23 +61,16 @@ def main():
     if not has_docker():
         parser.error(NEEDS_DOCKER)
 
-    times = collections.defaultdict(lambda: collections.defaultdict(list))
-    cpus = collections.defaultdict(list)
-    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
-        hosts = skiff, docker = Skiff(bench), Docker(bench)
-        print(f"Docker {docker.get('/version')['Version']} on {docker.get('/info')['Driver']}")
+    with (
+        recording("compose", SKIFF, "Docker") as table,
+        contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench,
+    ):
+        hosts = {SKIFF: Skiff(bench), "Docker": Docker(bench)}
+        table.note(f"Docker {hosts['Docker'].get('/version')['Version']}.")
         for number in range(rounds):
-            for host in reversed(hosts) if number % 2 else hosts:
-                for name, seconds, cpu in measure(host, f"round{number}"):
-                    times[name][host].append(seconds)
-                    cpus[name, host].append(cpu)
-
-    print(f"Medians and ranges of {rounds} rounds, on {os.cpu_count()} cores at load {os.getloadavg()[0]:.1f}\n")
-    print("| Operation | Skiff | Docker | Docker / Skiff | Skiff's CPU | Docker's CPU |\n|---|---|---|---|---|---|")
-    for name, samples in times.items():
-        ratio = statistics.median(samples[docker]) / statistics.median(samples[skiff])
-        cpu = " | ".join(f"{statistics.median(cpus[name, host]):.2f} s" for host in hosts)
-        print(f"| {name} | {summary(samples[skiff])} | {summary(samples[docker])} | {ratio:.1f} | {cpu} |")
+            for column in reversed(hosts) if number % 2 else hosts:
+                for name, seconds, cpu in measure(hosts[column], f"round{number}"):
+                    table.add(name, "s", seconds, column, cpu)
 
 
 if __name__ == "__main__":

@@ -1,24 +1,31 @@
-"""Measures whole jobs on Skiff, Docker Swarm and Kubernetes, each on three test machines. Run it as root, on an idle host:
-
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark jobs
-
-It installs the peers, prints a table, and writes the samples as JSON with an SVG chart beside them.
-"""
+"""Measures whole jobs on Skiff, Docker Swarm and Kubernetes, each on three test machines. It installs the peers."""
 
 import argparse
-import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
-from benchmarks.peers.chart import chart
-from benchmarks.peers.results import SYSTEMS, Results
-from benchmarks.peers.runner import JOBS, install, measure
-from benchmarks.peers.table import table
-from harness.bench import BINARY, ROOT
+from benchmarks.peers.runner import JOBS, Run, install, measure
+from benchmarks.recording import recording
+from benchmarks.results import SKIFF, Table
 
+SYSTEMS = {"skiff": SKIFF, "swarm": "Docker Swarm", "kubernetes": "Kubernetes"}
+# The title and the unit of each value.
+ROWS = {
+    "start": ("Start to the first served request", "s"),
+    "replicas": ("100 replicas Ready", "s"),
+    "update": ("Rolling update of 9 replicas", "s"),
+    "update_failures": ("Failed requests in the update", ""),
+    "reboot_failures": ("Failed requests in two reboots under one replica", ""),
+    "power_cut": ("Power cut until full service", "s"),
+    "power_cut_failures": ("Failed requests after the power cut", ""),
+    "server_memory": ("Idle memory of the server", "MB"),
+    "worker_memory": ("Idle memory of a worker", "MB"),
+    "idle_cpu": ("Idle CPU of the cluster, in one core", "%"),
+    "idle_writes": ("Disk writes of the cluster per idle hour", "MB"),
+}
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+BUSY_CORES = 0.25
 
 
 def positive(text: str) -> int:
@@ -28,51 +35,37 @@ def positive(text: str) -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=positive, default=3, help="clusters of each system (default: 3)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     parser.add_argument("--jobs", nargs="+", choices=JOBS, default=JOBS, help="start always runs")
     parser.add_argument("--idle-seconds", type=positive, default=300, help="length of the idle job (default: 300)")
-    parser.add_argument("--json", type=Path, default=ROOT / "target/peers.json", help="default: target/peers.json")
-
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--append", action="store_true", help="add the runs to those in the JSON file")
-    mode.add_argument("--report", action="store_true", help="only print the table and draw the chart of the JSON file")
     return parser.parse_args()
-
-
-def load(path: Path) -> Results:
-    try:
-        return Results.load(path)
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        sys.exit(f"cannot read results from {path}: {error!r}. Pass the file of an earlier run with --json")
-
-
-def describe_host() -> str:
-    memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    return f"{os.cpu_count()} cores, {memory_gib:.0f} GiB and Linux {os.uname().release.split('-')[0]}"
 
 
 def stop(*_: object) -> None:
     """Exits through the cleanup of the machines, which a second signal must not cut short."""
     for number in STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
-    sys.exit("interrupted: the finished runs are saved, and --append adds more")
+    sys.exit("interrupted")
 
 
-def run_benchmark(arguments: argparse.Namespace) -> None:
-    if os.geteuid() != 0:
-        sys.exit("the benchmark creates namespaces and installs packages: run it as root")
-    if "SKIFF_BINARY" not in os.environ or not os.path.isabs(BINARY) or not os.access(BINARY, os.X_OK):
-        sys.exit("set SKIFF_BINARY to the absolute path of a release build, from `cargo build --release`")
+def add_run(table: Table, run: Run) -> None:
+    system = SYSTEMS[run.system]
+    for key, (title, unit) in ROWS.items():
+        if key in run.values:
+            table.add(title, unit, run.values[key], system)
 
-    results = load(arguments.json) if arguments.append else Results(describe_host(), arguments.idle_seconds)
-    if (results.host, results.idle_seconds) != (describe_host(), arguments.idle_seconds):
-        sys.exit(
-            f"{arguments.json} was measured on {results.host} with --idle-seconds {results.idle_seconds}: "
-            "use the same, or start another file with --json and without --append"
-        )
+    if run.version and system != SKIFF:
+        table.note(f"{run.version}.")
+    if run.other_work_cores > BUSY_CORES:
+        table.note("The host was busy with other work.")
+    if run.error:
+        table.note(f"{system} stopped at {run.error}")
 
+
+def main() -> int:
+    arguments = parse_arguments()
     try:
         install()
     except subprocess.CalledProcessError:
@@ -81,23 +74,17 @@ def run_benchmark(arguments: argparse.Namespace) -> None:
     for stop_signal in STOP_SIGNALS:
         signal.signal(stop_signal, stop)
 
-    for number in range(arguments.runs):
-        # The order rotates, so a drift in the host's speed favours no system.
-        first = number % len(arguments.systems)
-        systems = arguments.systems[first:] + arguments.systems[:first]
-        results.runs += measure(systems, arguments.jobs, arguments.idle_seconds)
-        results.save(arguments.json)
+    has_failed = False
+    with recording("jobs", *SYSTEMS.values()) as table:
+        for number in range(arguments.runs):
+            # The order rotates, so a drift in the host's speed favours no system.
+            first = number % len(arguments.systems)
+            systems = arguments.systems[first:] + arguments.systems[:first]
+            for run in measure(systems, arguments.jobs, arguments.idle_seconds):
+                add_run(table, run)
+                has_failed |= run.error is not None
 
-
-def main() -> int:
-    arguments = parse_arguments()
-    if not arguments.report:
-        run_benchmark(arguments)
-
-    results = load(arguments.json)
-    arguments.json.with_suffix(".svg").write_text(chart(results))
-    print(table(results))
-    return 1 if any(run.error for run in results.runs) else 0
+    return int(has_failed)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,7 @@
-"""Measures the memory that the kernel cannot reclaim: of an idle node, after upgrades, and of a server after churn.
-
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark memory
-"""
+"""Measures the memory that the kernel cannot reclaim: of an idle node, after upgrades, and of a server after churn."""
 
 import argparse
 import contextlib
-import json
 import os
 import re
 import shutil
@@ -14,6 +10,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from benchmarks.recording import recording
 from harness.bench import BINARY, ENVIRONMENT, Bench, Cluster, Machine, web_pod, workload
 
 SETTLE_SECONDS = 45
@@ -106,18 +103,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=20, help="namespaces to fill and delete (default: 20)")
     parser.add_argument("--minutes", type=int, default=10, help="idle time after them (default: 10)")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to this file")
     options = parser.parse_args()
     ENVIRONMENT.pop("SKIFF_BINARY_CACHE", None)
 
     with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
         figures = measure(Cluster(bench, agents=1), options.rounds, options.minutes)
 
-    print("| What | Memory |\n|---|---|")
-    for what, megabytes in figures.items():
-        print(f"| {what.capitalize()} | {megabytes:.1f} MB |")
-    if options.json:
-        options.json.write_text(json.dumps(figures) + "\n")
+    with recording("memory") as table:
+        for what, megabytes in figures.items():
+            table.add(what.capitalize(), "MB", megabytes)
 
 
 if __name__ == "__main__":

@@ -9,17 +9,10 @@ from harness.compose_hosts import TOOLS, Docker, Skiff
 
 USER_ID = 1500
 COMPOSE = TOOLS / "docker-compose-2"
-# A direct child of the benchmark would inherit its peak.
-RECORD_PEAK = """
-import posix, sys
-_, status, usage = posix.wait4(posix.posix_spawn(sys.argv[2], sys.argv[2:], posix.environ), 0)
-print(usage.ru_maxrss, file=open(sys.argv[1], "w"), flush=True)
-sys.exit(status != 0)
-"""
 
 
 class Client:
-    """A test machine of its own, so that its link can be delayed, and its bytes and CPU time counted."""
+    """A test machine of its own, so that its link can be delayed, and its CPU time counted."""
 
     def __init__(self, bench: Bench) -> None:
         self.machine = bench.boot("laptop")
@@ -39,15 +32,7 @@ class Client:
     ) -> subprocess.CompletedProcess[str]:
         user = ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups")
         environment = ("env", "-i", "-C", folder, f"HOME={self.home}", "PATH=/usr/bin:/bin", *variables)
-        measured = ("python3", "-ISc", RECORD_PEAK, self.home / "peak")
-        return self.machine.run(*user, *environment, *measured, *command, check=check, timeout=900)
-
-    def peak_bytes(self) -> int:
-        """The peak resident memory of the last command's largest process."""
-        return int((self.home / "peak").read_text()) * 1024
-
-    def sent_bytes(self) -> int:
-        return int(Path(f"/proc/{self.machine.pid}/root/sys/class/net/eth0/statistics/tx_bytes").read_text())
+        return self.machine.run(*user, *environment, *command, check=check, timeout=900)
 
 
 class Remote:

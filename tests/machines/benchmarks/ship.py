@@ -1,9 +1,4 @@
-"""Measures builds and deploys from a laptop, beside Docker with BuildKit and Compose. Run it as root, on an idle host:
-
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark ship [ROW...]
-
-docs/benchmarks.md describes the method. Each result is printed as soon as it is known.
-"""
+"""Measures builds and deploys from a laptop, beside Docker with BuildKit and Compose."""
 
 import argparse
 import contextlib
@@ -11,7 +6,6 @@ import io
 import itertools
 import json
 import os
-import statistics
 import tarfile
 import tempfile
 import time
@@ -21,7 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.recording import recording
 from benchmarks.remote_hosts import COMPOSE, Client, Remote, RemoteDocker, RemoteSkiff
+from benchmarks.results import SKIFF, Table
 from harness.bench import IMAGE, Bench, http_get, network_of, wait_until
 from harness.compose_hosts import NEEDS_DOCKER, has_docker
 from harness.lossy_link import LossyLinks
@@ -47,15 +43,12 @@ class Sample(NamedTuple):
     seconds: float
     command_seconds: float
     cpu_seconds: float
-    sent_bytes: int
-    peak_bytes: int
 
 
 class App:
     """A project with an image of 75 MB, no layer of which any builder has cached."""
 
-    def __init__(self, folder: Path, port: int, copies: str, order: str = "start-first") -> None:
-        self.order = order
+    def __init__(self, folder: Path, port: int, copies: str) -> None:
         self.folder = folder
         self.port = port
         self.versions = itertools.count(1)
@@ -79,7 +72,7 @@ class App:
         return path
 
     def describe(self, keys: dict[str, object]) -> None:
-        deploy = {"update_config": {"order": self.order}}
+        deploy = {"update_config": {"order": "start-first"}}
         web = {"build": ".", "restart": "unless-stopped", "volumes": ["uploads:/uploads"], "deploy": deploy, **keys}
         self.write("compose.yaml", json.dumps({"services": {"web": web}, "volumes": {"uploads": {}}}))
 
@@ -98,7 +91,6 @@ class App:
 
 def measure(remote: Remote, app: App, *command: str, done_at: Callable[[], float] | None = None) -> Sample:
     cpu = remote.cpu_seconds()
-    sent = remote.client.sent_bytes()
     start = time.monotonic()
 
     with ThreadPoolExecutor(1) as pool:
@@ -109,30 +101,12 @@ def measure(remote: Remote, app: App, *command: str, done_at: Callable[[], float
 
     # Work that continues in the background counts as this operation's CPU.
     time.sleep(1)
-    cpu = remote.cpu_seconds() - cpu
-    return Sample(end - start, returned - start, cpu, remote.client.sent_bytes() - sent, remote.client.peak_bytes())
-
-
-def report(title: str, samples: list[list[Sample]]) -> None:
-    """`samples` has those of Skiff, and then those of Docker."""
-    medians = [Sample(*map(statistics.median, zip(*own, strict=True))) for own in samples]
-    times = [
-        f"{median.seconds:.2f} s ({min(own).seconds:.2f} to {max(own).seconds:.2f})"
-        for median, own in zip(medians, samples, strict=True)
-    ]
-
-    skiff, docker = medians
-    pairs = [
-        f"{skiff.command_seconds:.2f} / {docker.command_seconds:.2f} s",
-        f"{skiff.cpu_seconds:.2f} / {docker.cpu_seconds:.2f} s",
-        f"{skiff.sent_bytes / 1e3:,.0f} / {docker.sent_bytes / 1e3:,.0f} kB",
-        f"{skiff.peak_bytes / 1e6:.0f} / {docker.peak_bytes / 1e6:.0f} MB",
-    ]
-    print("|", " | ".join([title, *times, f"{docker.seconds / skiff.seconds:.1f}", *pairs]), "|", flush=True)
+    return Sample(end - start, returned - start, remote.cpu_seconds() - cpu)
 
 
 class Comparison:
-    def __init__(self, bench: Bench, options: argparse.Namespace) -> None:
+    def __init__(self, bench: Bench, options: argparse.Namespace, table: Table) -> None:
+        self.table = table
         self.bench = bench
         self.options = options
         self.client = Client(bench)
@@ -140,9 +114,9 @@ class Comparison:
         self.remotes = [RemoteSkiff(bench, self.client), self.docker]
         self.ports = itertools.count(8100)
 
-    def new_app(self, copies: str = "COPY app app", order: str = "start-first") -> App:
+    def new_app(self, copies: str = "COPY app app") -> App:
         port = next(self.ports)
-        app = App(self.client.home / f"app{port}", port, copies, order)
+        app = App(self.client.home / f"app{port}", port, copies)
         # Granting the credential is not part of a measurement.
         for remote in self.remotes:
             remote.variables(app.folder.name)
@@ -151,23 +125,25 @@ class Comparison:
     @contextlib.contextmanager
     def link(self, round_trip_ms: int) -> Iterator[str]:
         if not round_trip_ms:
-            yield "local link"
+            yield ""
             return
 
         with LossyLinks(self.bench, [self.client.machine], round_trip_ms / 2000, jitter_s=0, loss=0):
             for remote in self.remotes:
                 ping = partial(self.client.machine.run, "busybox", "ping", "-c1", "-W1", remote.machine.address)
                 wait_until("the link is up", ping)
-            yield f"{round_trip_ms} ms"
+            yield f", {round_trip_ms} ms"
 
-    def compare(self, title: str, operation: Callable[[Remote], Sample], delays: list[int]) -> None:
-        for delay in delays:
-            samples: dict[Remote, list[Sample]] = {remote: [] for remote in self.remotes}
+    def compare(self, title: str, operation: Callable[[Remote], Sample], has_wait: bool = False) -> None:
+        for delay in self.options.delays:
             with self.link(delay) as link:
                 for number in range(self.options.rounds):
                     for remote in reversed(self.remotes) if number % 2 else self.remotes:
-                        samples[remote].append(operation(remote))
-            report(f"{title}, {link}", list(samples.values()))
+                        sample = operation(remote)
+                        self.table.add(title + link, "s", sample.seconds, remote.name, sample.cpu_seconds)
+                        if has_wait:
+                            until_return = f"{title}{link}, until the command returns"
+                            self.table.add(until_return, "s", sample.command_seconds, remote.name)
 
     def edits(self, title: str, app: App, files: int = 0) -> None:
         def edit(remote: Remote) -> Sample:
@@ -183,10 +159,10 @@ class Comparison:
             app.served_at(remote)
 
         os.sync()
-        self.compare(title, edit, self.options.delays)
+        self.compare(title, edit, has_wait=not files)
 
     def first_builds(self) -> None:
-        self.compare("First build", lambda remote: measure(remote, self.new_app(), "build"), self.options.delays)
+        self.compare("First build", lambda remote: measure(remote, self.new_app(), "build"))
 
     def deploys(self, remote: Remote) -> None:
         """Every fourth deploy is broken, and the next one repairs it."""
@@ -198,7 +174,6 @@ class Comparison:
 
         count = self.options.deploys
         broken = dict(zip(range(1, count - 1, 4), itertools.cycle(BROKEN_BOOTS)))
-        cpu = remote.cpu_seconds()
         with Visitors(self.bench, remote.machine.address, HOST) as visitors:
             for number in range(count):
                 app.edit()
@@ -210,28 +185,18 @@ class Comparison:
                     app.served_at(remote)
             visitors.wait_for_successes()
 
-        cpu = (remote.cpu_seconds() - cpu) / count
         stored = remote.compose(app.folder, "exec", "-T", "web", "ls", "/uploads").stdout.split()
         lost = visitors.acknowledged_writes() - set(map(int, stored))
-        print(
-            f"\n{remote.name}, {count} deploys, {len(broken)} of them broken: {len(visitors.failures())} of "
-            f"{len(visitors.visits)} requests failed, {len(lost)} uploads were lost, and the slowest request took "
-            f"{visitors.longest_wait():.2f} s. CPU per deploy, with the requests: {cpu:.2f} s.",
-            flush=True,
-        )
+        failed = 100 * len(visitors.failures()) / len(visitors.visits)
+        self.table.add(f"Failed requests in {count} deploys, {len(broken)} of them broken", "%", failed, remote.name)
+        self.table.add("Uploads lost in them", "", len(lost), remote.name)
 
     def run(self, rows: list[str]) -> None:
         files = self.options.files
-        print(f"{self.docker.version}, {os.cpu_count()} cores at load {os.getloadavg()[0]:.1f}")
-        print(f"Medians and ranges of {self.options.rounds} rounds. Pairs are Skiff / Docker.\n")
-        print(
-            "| Operation | Skiff | Docker | Docker / Skiff | Until the command returns | CPU | Sent | Client's memory |"
-        )
-        print("|---" * 8 + "|", flush=True)
+        self.table.note(f"{self.docker.version}.")
 
         if "edit" in rows:
             self.edits("One-line edit", self.new_app())
-            self.edits("One-line edit, `stop-first`", self.new_app(order="stop-first"))
         if "build" in rows:
             self.first_builds()
         if "files" in rows:
@@ -261,8 +226,11 @@ def main() -> None:
     if not has_docker() or not COMPOSE.exists():
         parser.error(NEEDS_DOCKER)
 
-    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
-        Comparison(bench, options).run(options.rows)
+    with (
+        recording("ship", SKIFF, RemoteDocker.name) as table,
+        contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench,
+    ):
+        Comparison(bench, options, table).run(options.rows)
 
 
 if __name__ == "__main__":

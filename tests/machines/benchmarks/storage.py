@@ -1,21 +1,23 @@
-"""Measures replicated storage on three machines: set-up, failover, memory, and speed beside local-path. Run it as root:
-
-SKIFF_BINARY=$PWD/target/release/skiff tests/machines/benchmark storage speed failover crowd
+"""Measures replicated storage on three machines: failover, memory, and speed beside local-path.
 
 It needs PostgreSQL, 12 GB of disk and an idle host. CPU time is that of the three machines' processes and the client,
 without kernel threads.
 """
 
 import argparse
+import contextlib
 import itertools
 import os
 import re
 import statistics
 import tempfile
+import threading
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.volumes import sampling
+from benchmarks.recording import recording
+from benchmarks.results import Table
 from harness.bench import Bench, is_ready, wait_until, web_pod, workload
 from harness.commit_log import CommitLog
 from harness.postgres import INSTALLATION
@@ -24,8 +26,20 @@ from harness.storage import CLASS, Database, StorageCluster, claim
 BLOCK = os.urandom(4096)
 
 
-def report(name: str, result: str) -> None:
-    print(f"{name:58} {result}", flush=True)
+@contextlib.contextmanager
+def sampling(read: Callable[[], int]) -> Iterator[list[int]]:
+    samples = [read()]
+    stop = threading.Event()
+
+    def repeat() -> None:
+        while not stop.wait(0.2):
+            samples.append(read())
+
+    threading.Thread(target=repeat).start()
+    try:
+        yield samples
+    finally:
+        stop.set()
 
 
 def cpu_seconds(cluster: StorageCluster) -> float:
@@ -53,22 +67,22 @@ def write_synced(path: Path, megabytes: int) -> None:
         os.fsync(file)
 
 
-def measure_idle(cluster: StorageCluster, name: str) -> None:
+def measure_idle(table: Table, cluster: StorageCluster, storage_class: str) -> None:
     time.sleep(3)
     before = cpu_seconds(cluster)
     time.sleep(5)
     percent = (cpu_seconds(cluster) - before) / 5 / len(cluster.machines) * 100
-    report(f"Idle machine, {name}", f"{largest_machine_mb(cluster)} MB, {percent:.1f}% of a core")
+    table.add("Idle CPU of a machine, in one core", "%", percent, storage_class)
 
 
 def largest_machine_mb(cluster: StorageCluster) -> int:
     return max(machine.memory_bytes() for machine in cluster.machines) // 10**6
 
 
-def measure_files(cluster: StorageCluster, storage_class: str, volume: Path, seconds: int) -> None:
+def measure_files(table: Table, cluster: StorageCluster, storage_class: str, volume: Path, seconds: int) -> None:
     started = time.monotonic()
     write_synced(volume / "file", 256)
-    report(f"{storage_class}: sequential write", f"{256 / (time.monotonic() - started):.0f} MiB/s")
+    table.add("Sequential write", "MiB/s", 256 / (time.monotonic() - started), storage_class)
 
     for name, mode, sync in ("overwrite and fdatasync", "r+b", os.fdatasync), ("append and fsync", "wb", os.fsync):
         latencies_ms = []
@@ -80,13 +94,11 @@ def measure_files(cluster: StorageCluster, storage_class: str, volume: Path, sec
                 sync(file)
                 latencies_ms.append((time.monotonic() - started) * 1000)
 
-        cpu_ms = (cpu_seconds(cluster) - cpu_before) * 1000 / len(latencies_ms)
-        percentiles = statistics.quantiles(latencies_ms, n=100)
-        result = f"p50 {percentiles[49]:.2f} ms, p99 {percentiles[98]:.2f} ms, {cpu_ms:.2f} ms CPU each"
-        report(f"{storage_class}: 4 KiB {name}", result)
+        cpu = (cpu_seconds(cluster) - cpu_before) / len(latencies_ms)
+        table.add(f"4 KiB {name}, median", "ms", statistics.median(latencies_ms), storage_class, cpu)
 
 
-def measure_pgbench(storage_class: str, database: Database, seconds: int) -> None:
+def measure_pgbench(table: Table, storage_class: str, database: Database, seconds: int) -> None:
     def pgbench(*flags: str) -> str:
         target = f"host={database.machine().address} port={database.port} user=postgres sslmode=disable"
         return database.cluster.bench.run(INSTALLATION / "bin/pgbench", *flags, target, timeout=seconds + 300).stdout
@@ -97,24 +109,29 @@ def measure_pgbench(storage_class: str, database: Database, seconds: int) -> Non
         cpu_before = cpu_seconds(database.cluster)
         output = pgbench(f"--client={clients}", f"--time={seconds}")
 
-        cpu_ms = (
-            (cpu_seconds(database.cluster) - cpu_before)
-            * 1000
-            / int(re.search(r"actually processed: (\d+)", output)[1])
-        )
+        cpu = (cpu_seconds(database.cluster) - cpu_before) / int(re.search(r"actually processed: (\d+)", output)[1])
         rate = float(re.search(r"tps = (\S+)", output)[1])
-        latency = re.search(r"latency average = (\S+)", output)[1]
-        report(f"{storage_class}: pgbench -c {clients}", f"{rate:.0f} tps, {latency} ms, {cpu_ms:.2f} ms CPU each")
+        table.add(f"Transactions of `pgbench --client={clients}`", "/s", rate, storage_class, cpu)
     database.query("checkpoint")
 
 
-def measure_speed(cluster: StorageCluster, storage_class: str, volume: Path, seconds: int) -> None:
+def measure_speed(table: Table, cluster: StorageCluster, storage_class: str, seconds: int) -> None:
+    volume = mount_volume(cluster, storage_class)
+    measure_idle(table, cluster, storage_class)
+
     database = Database(cluster, f"pgbench-{storage_class}", size="1Gi", storage_class=storage_class)
     with sampling(lambda: largest_machine_mb(cluster)) as memory:
-        measure_files(cluster, storage_class, volume, seconds)
-        measure_pgbench(storage_class, database, seconds)
-    report(f"{storage_class}: peak memory of a machine, without page cache", f"{max(memory)} MB")
+        measure_files(table, cluster, storage_class, volume, seconds)
+        measure_pgbench(table, storage_class, database, seconds)
+    table.add("Peak memory of a machine, without page cache", "MB", max(memory), storage_class)
     cluster.kubectl("delete", "statefulset,pvc", database.name, storage_class)
+
+
+def compare_classes(cluster: StorageCluster, seconds: int) -> None:
+    with recording("storage", CLASS, "local-path") as table:
+        measure_speed(table, cluster, "local-path", seconds)
+        cluster.enable()
+        measure_speed(table, cluster, CLASS, seconds)
 
 
 def place(database: Database, node: str) -> None:
@@ -126,12 +143,10 @@ def place(database: Database, node: str) -> None:
         database.cluster.kubectl("uncordon", *others)
 
 
-def measure_failover(cluster: StorageCluster, cuts: int) -> None:
+def measure_failover(table: Table, cluster: StorageCluster, cuts: int) -> None:
     """Cuts each machine in turn, so the leaders of Skiff and of Ceph's monitors are among the victims."""
     moved = Database(cluster, "moved", prefer="s1", size="256Mi")
     other = Database(cluster, "other", prefer="s2", size="256Mi")
-    outages = []
-    stalls = []
 
     with CommitLog(moved) as moved_log, CommitLog(other) as other_log:
         for victim, survivor in itertools.islice(itertools.pairwise(itertools.cycle(cluster.machines)), cuts):
@@ -143,10 +158,10 @@ def measure_failover(cluster: StorageCluster, cuts: int) -> None:
 
             cut = time.monotonic()
             victim.power_off()
-            outages.append(moved_log.wait_for_commit(other_than=old_server, since=cut).acknowledged - cut)
+            outage = moved_log.wait_for_commit(other_than=old_server, since=cut).acknowledged - cut
             other_log.wait_for_commit()
-            stalls.append(other_log.longest_stall(cut))
-            report(f"  cut of {victim.name}", f"first commit {outages[-1]:.1f} s, other volume {stalls[-1]:.1f} s")
+            table.add("Power cut, until PostgreSQL's first commit on another machine", "s", outage)
+            table.add("Stall of another volume in that cut", "s", other_log.longest_stall(cut))
 
             cluster.power_on(victim)
             cluster.wait_for_nodes()
@@ -154,11 +169,8 @@ def measure_failover(cluster: StorageCluster, cuts: int) -> None:
             moved_log.check()
             other_log.check()
 
-    for name, times in ("Power cut to the first commit elsewhere", outages), ("Stall of another volume", stalls):
-        report(name, f"p50 {statistics.median(times):.1f} s, {min(times):.1f} to {max(times):.1f} s in {cuts} cuts")
 
-
-def measure_crowd(cluster: StorageCluster, volumes: int) -> None:
+def measure_crowd(table: Table, cluster: StorageCluster, volumes: int) -> None:
     """Cuts a machine with many volumes. Each pod syncs a file to its volume before it writes its page."""
     victim = cluster.machines[-1]
     others = [machine.name for machine in cluster.machines[:-1]]
@@ -184,7 +196,7 @@ def measure_crowd(cluster: StorageCluster, volumes: int) -> None:
     wait_until("all pods have moved", have_synced, timeout=600, pause=0.25)
     seconds = time.monotonic() - cut
     cpu = sum(cluster[name].cpu_seconds() for name in others) - cpu_before
-    report(f"Power cut to a sync on all of {volumes} volumes", f"{seconds:.1f} s, {cpu:.1f} s CPU")
+    table.add(f"Power cut of a machine with {volumes} volumes, until each has synced elsewhere", "s", seconds, cpu=cpu)
 
 
 def main() -> None:
@@ -195,29 +207,19 @@ def main() -> None:
     parser.add_argument("--volumes", type=int, default=30, help="the number of volumes of the part crowd")
     options = parser.parse_args()
 
-    bench = Bench(Path(tempfile.mkdtemp(prefix="machines-")))
-    try:
+    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
         cluster = StorageCluster(bench, enable=False)
         if "speed" in options.parts:
-            measure_idle(cluster, "without replicated storage")
-            measure_speed(cluster, "local-path", mount_volume(cluster, "local-path"), options.seconds)
+            compare_classes(cluster, options.seconds)
+        else:
+            cluster.enable()
 
-        started = time.monotonic()
-        cluster.enable()
-        volume = mount_volume(cluster, CLASS)
-        write_synced(volume / "file", 1)
-        report("Enable to the first write, image in the cluster registry", f"{time.monotonic() - started:.1f} s")
-
-        if "speed" in options.parts:
-            measure_idle(cluster, "with replicated storage")
-            measure_speed(cluster, CLASS, volume, options.seconds)
-        cluster.kubectl("delete", "--ignore-not-found", "statefulset,pvc", CLASS)
         if "failover" in options.parts:
-            measure_failover(cluster, options.cuts)
+            with recording("storage-failover") as table:
+                measure_failover(table, cluster, options.cuts)
         if "crowd" in options.parts:
-            measure_crowd(cluster, options.volumes)
-    finally:
-        bench.close()
+            with recording("storage-failover") as table:
+                measure_crowd(table, cluster, options.volumes)
 
 
 if __name__ == "__main__":

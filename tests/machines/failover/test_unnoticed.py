@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.recording import recording
 from failover.test_virtual_ip import FLAGS, VIP, settled
 from harness.bench import GATEWAY, http_get, ingress, network_of, service, unprobed_pod, wait_until, workload
 from harness.installed_cluster import InstalledCluster
@@ -83,6 +84,12 @@ def visitors_of_site(bench, **options):
         print(visit)
 
 
+def record(event: str, visitors: Visitors) -> None:
+    with recording("reboots") as table:
+        table.add(f"{ROUNDS} {event}: failed requests, of {len(visitors.visits):,}", "", len(visitors.failures()))
+        table.add(f"{ROUNDS} {event}: the slowest request", "s", visitors.longest_wait())
+
+
 def check_writes(visitors, applied):
     assert [number for number, count in collections.Counter(applied).items() if count > 1] == []
     assert visitors.acknowledged_writes() and visitors.acknowledged_writes() <= set(applied)
@@ -105,6 +112,7 @@ def test_no_request_fails_while_every_machine_reboots(bench):
     with ledger(bench) as applied, visitors_of_site(bench) as visitors:
         reboot_all(cluster, visitors)
 
+    record("reboots of all machines", visitors)
     assert visitors.failures() == []
     check_writes(visitors, applied)
 
@@ -131,6 +139,7 @@ def test_no_request_fails_while_every_machine_reboots_under_a_database(bench):
     with visitors_of_site(bench) as visitors:
         reboot_all(cluster, visitors)
 
+    record("such reboots under PostgreSQL", visitors)
     assert visitors.failures() == []
     check_writes(visitors, [int(number) for number in database.query("select number from orders")])
 
@@ -179,6 +188,7 @@ def test_no_read_fails_when_any_machine_loses_power(bench):
                 if visit.finished > began:
                     print(f"  {visit.started - began:+.2f} to {visit.finished - began:+.2f} s: {visit.error}")
 
+    record("power cuts", visitors)
     reads = [visit for visit in visitors.failures() if not visit.is_write]
     print(f"{len(reads)} of them were reads; the cuts were {cuts}")
     assert [visit for visit in reads if not any(is_excused(visit, cut) for cut in cuts)] == []

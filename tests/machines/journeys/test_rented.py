@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from benchmarks.recording import recording
 from harness.bench import GATEWAY, Bench, is_ready, network_of, wait_until
 from harness.installed_storage import SystemdStorageMachine
 from harness.providers import ZONE, Bind, Hetzner, Pebble, on
@@ -246,14 +247,19 @@ def test_the_shop_outlives_each_rented_machine(bench: Bench) -> None:
     viewers = Customers(provider, pebble, Resolver(), buy=False)
     with by_name.shopping(), viewers.shopping():
         assert "rebooted 3 machines" in cluster.skiff("reboot", "--all", timeout=900).stdout
-    for what, group in (("views", viewers), ("orders", by_name)):
-        waits = [order.finished - order.started for order in group.since(start)]
-        print(f"reboots: {len(group.errors(start))} of {len(waits)} {what} failed, the slowest took {max(waits):.1f} s")
 
     select = "from database import query; print(*(row[0] for row in query('select name from orders')))"
     stored = set(shop.compose("exec", "-T", "web", "python3", "-c", select).stdout.split())
     confirmed = {order.name for order in by_address.orders + by_name.orders if order.name}
-    print(f"{len(confirmed - stored)} of {len(confirmed)} commits were lost")
+
+    with recording("rented") as table:
+        for floating, named in recoveries.values():
+            table.add("Recovery by the floating IP", "s", floating)
+            table.add("Recovery by DNS", "s", named)
+        table.add(f"Commits lost, of {len(confirmed):,}", "", len(confirmed - stored))
+        for what, group in (("Page views", viewers), ("Orders", by_name)):
+            title = f"{what} that failed in `skiff reboot --all`, of {len(group.since(start)):,}"
+            table.add(title, "", len(group.errors(start)))
 
     assert confirmed <= stored
     assert viewers.errors(start) == []

@@ -14,7 +14,6 @@ from pathlib import Path
 from benchmarks.peers import jobs
 from benchmarks.peers.machine import TOOLS
 from benchmarks.peers.orchestrator import Orchestrator
-from benchmarks.peers.results import Run
 from benchmarks.peers.skiff import Skiff
 from benchmarks.peers.swarm import Swarm
 from benchmarks.peers.upstream import Upstream
@@ -48,6 +47,18 @@ def _other_work_cores() -> float:
     before = user_seconds()
     time.sleep(1)
     return round(user_seconds() - before, 2)
+
+
+@dataclasses.dataclass
+class Run:
+    """The jobs of one cluster."""
+
+    system: str
+    version: str = ""
+    # The host's CPU use before the cluster's start or after its end, whichever is higher.
+    other_work_cores: float = 0
+    values: dict[str, float] = dataclasses.field(default_factory=dict)
+    error: str | None = None
 
 
 class _Contender:

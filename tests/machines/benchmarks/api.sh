@@ -1,17 +1,9 @@
 #!/usr/bin/env bash
 # `skiff bench api` against a kube-apiserver with its etcd, then against Skiff: one machine, one client, one run (docs/benchmarks.md).
-# Usage, as root: tests/bench/compare/kube-apiserver SKIFF KUBE_APISERVER ETCD [options of `skiff bench api`]
+# Usage, as root and in a network namespace: api.sh SKIFF KUBE_APISERVER ETCD [options of `skiff bench api`]
 set -euo pipefail
-# In a network of its own: its ports are free there, and nothing leaves the machine.
-if [ -z "${SKIFF_BESIDE:-}" ]; then SKIFF_BESIDE=1 exec unshare --net "$0" "$@"; fi
 skiff=$1 apiserver=$2 etcd=$3
 shift 3
-version=$("$etcd" --version | sed -n 's/^etcd Version: //p')
-if ! printf '3.5\n%s\n' "$version" | sort -CV; then
-    echo "$etcd is etcd ${version:-of an unknown version}, with which kube-apiserver's lists are unfairly slow; use 3.5 or newer" >&2
-    exit 1
-fi
-ip link set lo up
 
 dir=$(mktemp -d)
 peers=()
@@ -50,8 +42,6 @@ until KUBECONFIG="$dir/kubeconfig" "$skiff" get namespace default >/dev/null 2>&
     sleep 0.2
 done
 
-echo "== $("$apiserver" --version), etcd $version"
 "$skiff" bench api --kubeconfig "$dir/kubeconfig" --pid "${peers[0]}" --pid "${peers[1]}" "$@"
 end
-echo "== $("$skiff" --version)"
 "$skiff" bench api "$@"

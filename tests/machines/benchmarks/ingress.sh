@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # A node's proxy beside Debian's nginx: the same backend, certificate, cipher, headers and kept connections, two threads or workers each, under h2load (docs/benchmarks.md).
-# Usage, as root: tests/bench/compare/ingress SKIFF [SECONDS of each of eight runs] [FILE]. Needs nghttp2-client and jq; nginx is unpacked, not installed.
+# Usage, as root: ingress.sh SKIFF NGINX SECONDS FILE. SECONDS is the length of each of eight runs.
 # FILE gets the figures as two lines of JSON: Skiff's, then those of nginx.
 set -euo pipefail
-skiff=$(realpath "$1") seconds=${2:-3} json=$(realpath -m "${3:-/dev/null}")
+skiff=$1 nginx=$2 seconds=$3 json=$4
 dir=$(mktemp -d)
 peers=()
 end() {
@@ -13,8 +13,6 @@ end() {
 }
 trap end EXIT
 cd "$dir"
-apt-get -o APT::Sandbox::User=root download -qq nginx
-dpkg -x nginx_*.deb .
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web.example -keyout key -out crt 2>/dev/null
 
 "$skiff" up --servers 1 --agents 1 --dir "$dir/cluster" >/dev/null
@@ -39,7 +37,7 @@ END
 nginx() { # NAME WORKERS SERVERS
     echo "daemon off; user root; pid $1.pid; worker_processes $2; events { worker_connections 1000; }
         http { access_log off; keepalive_requests 100000000; $(printf '%s_temp_path tmp; ' client_body proxy fastcgi uwsgi scgi) $3 }" >"$1.conf"
-    "${inside[@]}" usr/sbin/nginx -p "$dir" -e stderr -c "$1.conf" &
+    "${inside[@]}" "$nginx" -p "$dir" -e stderr -c "$1.conf" &
     peers+=($!)
 }
 nginx backend 1 "server { listen 9000; return 200 $(openssl rand -hex 512); }"
@@ -72,7 +70,6 @@ compare() { # WHAT PORT OPTIONS
     echo "$theirs $1" >>theirs
     echo "$ours $theirs" | awk -v what="$1" '{ printf "%-26s skiff %6d/s, %5.1f us each; nginx %6d/s, %5.1f us each; ratio %.2f\n", what, $1, $2, $3, $4, $1 / $3 }'
 }
-echo "== $("$skiff" --version), $(usr/sbin/nginx -v 2>&1); answers of 1 KiB"
 compare 'HTTP/1.1, 64 clients' 80 --h1 -c64 http://web.example/
 compare 'HTTP/1.1, TLS, 1 client' 443 --h1 -c1 https://web.example/
 compare 'HTTP/1.1, TLS, 64 clients' 443 --h1 -c64 https://web.example/

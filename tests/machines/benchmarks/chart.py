@@ -3,7 +3,8 @@
 import math
 from html import escape
 
-from benchmarks.peers.results import ROWS, SYSTEMS, Results
+from benchmarks.markdown import quantity, runs
+from benchmarks.results import Row, Table
 
 _COLUMNS = 2
 _MARGIN = 20
@@ -24,29 +25,28 @@ rect { fill: #9aa4af }
 """
 
 
-def _panel(results: Results, key: str) -> list[str]:
-    row = ROWS[key]
-    medians = results.medians(key)
+def _panel(title: str, row: Row, systems: list[str]) -> list[str]:
+    medians = row.medians()
     longest = max(medians.values()) or 1
-    elements = [f'<text class="title" y="12">{escape(row.title)}</text>']
+    elements = [f'<text class="title" y="12">{escape(title)}</text>']
 
-    for line, (system, name) in enumerate(SYSTEMS.items(), 1):
+    for line, system in enumerate(systems, 1):
         top = line * _LINE_HEIGHT + 2
         width = _BAR_WIDTH * medians.get(system, 0) / longest
-        value = row.format(medians[system]) if system in medians else "not measured"
+        value = quantity(medians[system], row.unit) if system in medians else "not measured"
         elements += [
-            f'<text y="{top + 12}">{name}</text>',
-            f'<rect class="{system}" x="{_LABEL_WIDTH}" y="{top}" width="{width:.1f}" height="14"/>',
+            f'<text y="{top + 12}">{system}</text>',
+            f'<rect class="{system.split()[-1].lower()}" x="{_LABEL_WIDTH}" y="{top}" width="{width:.1f}" height="14"/>',
             f'<text x="{_LABEL_WIDTH + width + 6:.1f}" y="{top + 12}">{value}</text>',
         ]
     return elements
 
 
-def chart(results: Results) -> str:
+def chart(table: Table) -> str:
     # The counts of failed requests, which have no unit, are left to the table.
-    keys = [key for key, row in ROWS.items() if row.unit and results.medians(key)]
+    rows = {title: row for title, row in table.rows.items() if row.unit}
     width = _COLUMNS * _PANEL_WIDTH + 2 * _MARGIN
-    height = math.ceil(len(keys) / _COLUMNS) * _PANEL_HEIGHT + 2 * _MARGIN
+    height = math.ceil(len(rows) / _COLUMNS) * _PANEL_HEIGHT + 2 * _MARGIN
     elements = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" viewBox="0 0 {width} {height}" role="img">',
         "<title>Skiff beside Docker Swarm and Kubernetes</title>",
@@ -54,11 +54,11 @@ def chart(results: Results) -> str:
         f'<rect class="page" width="{width}" height="{height}"/>',
     ]
 
-    for index, key in enumerate(keys):
+    for index, (title, row) in enumerate(rows.items()):
         left = _MARGIN + index % _COLUMNS * _PANEL_WIDTH
         top = _MARGIN + index // _COLUMNS * _PANEL_HEIGHT
-        elements += [f'<g transform="translate({left} {top})">', *_panel(results, key), "</g>"]
+        elements += [f'<g transform="translate({left} {top})">', *_panel(title, row, table.columns), "</g>"]
 
-    caption = escape(f"Shorter is better. {results.caption()}")
+    caption = escape(f"Shorter is better. {runs(table)} Three machines share {table.host}.")
     elements += [f'<text class="caption" x="{_MARGIN}" y="{height - 14}">{caption}</text>', "</svg>", ""]
     return "\n".join(elements)
