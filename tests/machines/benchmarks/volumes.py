@@ -6,6 +6,7 @@ It needs restic, rsync, sshd, 20 GB of disk and an idle host. Every time include
 import argparse
 import contextlib
 import os
+import shutil
 import tempfile
 import time
 from pathlib import Path
@@ -113,6 +114,8 @@ def main() -> None:
     parser.add_argument("data", nargs="+", choices=DATA, help="5 GB in 100 files, or 200,000 files of 4 KiB")
     parser.add_argument("--only", choices=["backups", "moves"])
     arguments = parser.parse_args()
+    if missing := [program for program in ("restic", "rsync", "ssh", "/usr/sbin/sshd") if not shutil.which(program)]:
+        parser.error(f"{missing[0]} is missing; install restic, rsync and openssh-server")
 
     for name in arguments.data:
         data = DATA[name]
