@@ -180,10 +180,12 @@ def test_a_pusher_has_only_the_images_of_its_namespace(cluster, tmp_path):
     listed = manifests(cluster, kubeconfig=cluster.pusher)
     assert "skiff.local/shop/web:1" in listed and all(name.startswith("skiff.local/shop/") for name in listed)
 
+    # `push` prefers an image of the host's own builds.
+    push = ["push", f"--data-dir={tmp_path}/builds"]
     for name in IMAGE, "skiff.local/bank/web:1":
         assert "skiff:image-pusher" in denial("import", archive(tmp_path, name, 3))
         assert "skiff:image-pusher" in denial("rm", name)
-        assert "skiff:image-puller" in denial("push", name, f"{cluster['s2'].address}:6443/shop/out:1")
+        assert "skiff:image-puller" in denial(*push, name, f"{cluster['s2'].address}:6443/shop/out:1")
     assert "ClusterRoleBinding" in denial("pull", f"{cluster['s2'].address}:6443/shop/web:1")
 
     # A digest alone grants no access.
