@@ -1,4 +1,4 @@
-//! `skiff-bench`: the benchmarks of `docs/benchmarks.md`.
+//! `skiff-bench`: the benchmarks behind `skiff bench`.
 //!
 //! Each benchmark starts a local cluster, repeats its measurement, prints medians and tails, and removes the cluster.
 //! It asserts nothing.
