@@ -28,6 +28,8 @@ def test_status_names_a_site_whose_ready_pods_do_not_serve(bench):
     wait_for("every machine reports", lambda report: all(one["kind"] != "NotObserved" for one in report["problems"]))
     assert "Up        http://web.test  2 of 2 pods serving" in status().stdout
     assert status("-n", "default", "--fail-on=warning").returncode == 0
+    misspelled = status("-n", "defualt")
+    assert misspelled.returncode == 1 and 'the namespace "defualt" does not exist' in misspelled.stderr, misspelled
 
     # The servers take half a minute to confirm this, so the last step checks it.
     cluster.apply(*needs_secret("mailer"))

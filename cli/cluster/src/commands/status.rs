@@ -6,6 +6,7 @@ use skiff_client::LOCAL_CLUSTER_DIR;
 use skiff_health::Kind;
 use skiff_operations::connection::ClusterArgs;
 use skiff_operations::health::{self, FailOnArgs, Part};
+use skiff_operations::timeout::in_time;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -83,6 +84,12 @@ async fn print_cluster_status(args: &StatusArgs, api: skiff_client::Api) -> anyh
     let part = args.cluster.namespace.as_deref().map_or(Part::All, Part::Namespace);
     let report = health::read(&api, part).await;
     let report = report.with_context(|| format!("the state of the cluster at {} is unknown", api.host()))?;
+    if let Some(namespace) =
+        args.cluster.namespace.as_deref().filter(|name| !name.is_empty() && report.problems.is_empty())
+    {
+        ensure_namespace_exists(&api, namespace).await?;
+    }
+
     let has_failed =
         report.problems.iter().any(|problem| problem.kind == Kind::QuorumLost) || args.fail_on.is_met(Some(&report));
 
@@ -91,4 +98,14 @@ async fn print_cluster_status(args: &StatusArgs, api: skiff_client::Api) -> anyh
         None => outln!("{}", health::screen(&Ok(report), &[], false)),
     }
     Ok(exit_code(has_failed))
+}
+
+/// A misspelled namespace has no problems, which must not read as good news. Not every user may read namespaces.
+async fn ensure_namespace_exists(api: &skiff_client::Api, name: &str) -> anyhow::Result<()> {
+    match in_time(api.dynamic("v1", "namespaces", "").get_opt(name)).await {
+        Ok(Some(_)) => {}
+        Ok(None) => anyhow::bail!("the namespace {name:?} does not exist; `skiff get namespaces` lists them"),
+        Err(error) => tracing::debug!("cannot read the namespace {name}: {error:#}"),
+    }
+    Ok(())
 }
