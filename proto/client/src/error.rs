@@ -123,6 +123,12 @@ impl fmt::Display for Error {
     /// As with `anyhow`, `{:#}` includes the causes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.content() {
+            Ok(status) if status.code == 401 => {
+                write!(
+                    f,
+                    "{status}; the credential has expired, was revoked or is for another cluster, so get a new one"
+                )
+            }
             Ok(status) => status.fmt(f),
             Err(cause) => cause.fmt(f),
         }
@@ -207,6 +213,12 @@ mod tests {
         for (code, body, variant, message) in [
             (409, json!({"reason": "AlreadyExists", "message": "m"}), "AlreadyExists", " (AlreadyExists): m"),
             (409, json!({"message": "m"}), "Conflict", " (Error): m"),
+            (
+                401,
+                json!({"message": "m"}),
+                "Unauthorized",
+                " (Error): m; the credential has expired, was revoked or is for another cluster, so get a new one",
+            ),
             (413, json!({}), "Rejected", ": 413 {}"),
             (502, json!("Bad Gateway"), "Server", ": 502 \"Bad Gateway\""),
         ] {

@@ -101,7 +101,7 @@ def test_a_colleague_deploys_without_the_env_file(cluster):
 
     access(cluster, "shop", "revoke", "ci")
     access(cluster, "shop", "grant", "ci")
-    assert "Unauthorized" in project("ps", check=False).stderr
+    assert "Unauthorized; the credential has expired, was revoked" in project("ps", check=False).stderr
 
 
 def test_a_private_image_outlives_its_login_and_stays_private(cluster, registry):
