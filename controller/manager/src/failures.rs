@@ -57,7 +57,7 @@ mod tests {
             (Status::internal_error("failed calling webhook \"a.example\""), false),
             (forbidden("the annotation ` is forbidden: User \"system:` is invalid"), false),
             (Status::failure(503, "", "admission webhook \"a.example\" denied the request"), false),
-            (Status::internal_error("add operation does not apply: doc is missing path"), false),
+            (Status::internal_error("add failed, because the object has nothing at /a"), false),
             (Status::internal_error("failed to allocate a nodePort: range 1-2 is full"), false),
             (Status::generic("conversion webhook for a.example/v1, Kind=A failed"), false),
             (Status::too_large("the object has more than 4194304 bytes"), false),

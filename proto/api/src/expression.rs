@@ -92,7 +92,7 @@ impl Expression {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// The compilation error, in upstream's wording.
+    /// The compilation error.
     pub fn compile(
         text: &str,
         input_kind: ExpressionInput,

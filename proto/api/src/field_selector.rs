@@ -113,7 +113,9 @@ fn unescape(value: &str) -> Result<String, String> {
                 }
                 None => return Err("invalid field selector: invalid escape sequence: \\".into()),
             },
-            ',' | '=' => return Err(format!("invalid field selector: unescaped character in value: {value}")),
+            ',' | '=' => {
+                return Err(format!("invalid field selector: a ',' or '=' in a value needs a backslash: {value}"));
+            }
             character => out.push(character),
         }
     }

@@ -77,7 +77,7 @@ impl WebhookEndpoint {
         let service = config.get("service").filter(|service| service.is_object());
         let mut endpoint = match (service, meta::str_at(config, &["url"])) {
             (Some(service), _) => WebhookEndpoint::of_service(service),
-            (None, "") => return Err("webhook configuration must have either service or URL".into()),
+            (None, "") => return Err("it has neither a service nor a url".into()),
             (None, url) => WebhookEndpoint::of_url(url)?,
         };
         endpoint.ca_bundle = ca_bundle;
@@ -232,7 +232,7 @@ mod tests {
         check(json!({"url": "https://[::1]/a"}), Ok(("https://[::1]/a?timeout=2s", "::1", 443)));
         check(json!({"url": "https://a:b/"}), Err("invalid port \"b\" in \"https://a:b/\""));
         check(json!({"url": "http://a"}), Err("\"http://a\" does not start with https://"));
-        check(json!({}), Err("webhook configuration must have either service or URL"));
+        check(json!({}), Err("it has neither a service nor a url"));
         check(json!({"url": "https://a", "caBundle": "?"}), Err("caBundle is not base64"));
     }
 

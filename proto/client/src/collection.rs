@@ -203,7 +203,7 @@ impl Endpoint {
     ) -> BoxFuture<'_, Result<Bytes>> {
         // The request would address the whole collection.
         if name == Some("") {
-            return Box::pin(async { Err(Error::Malformed(anyhow::anyhow!("resource name may not be empty"))) });
+            return Box::pin(async { Err(Error::Malformed(anyhow::anyhow!("the object's name is empty"))) });
         }
 
         let url = self.url(name, parameters);

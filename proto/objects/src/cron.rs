@@ -167,8 +167,7 @@ fn read_part(part: &str, Field { low, high, names }: Field) -> Result<(u64, bool
         if let Some(index) = names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
             return Ok(index as i64 + low);
         }
-        text.parse()
-            .map_err(|_| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
+        text.parse().map_err(|_| format!("{text:?} is not a number"))
     };
 
     let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
@@ -188,16 +187,16 @@ fn read_part(part: &str, Field { low, high, names }: Field) -> Result<(u64, bool
     let step = step.map(number).transpose()?.unwrap_or(1);
 
     if step <= 0 {
-        return Err(format!("step of range should be a positive number: {part}"));
+        return Err(format!("the step in {part} must be above 0"));
     }
     if first < low {
-        return Err(format!("beginning of range ({first}) below minimum ({low}): {part}"));
+        return Err(format!("{part} starts at {first}, but the lowest value is {low}"));
     }
     if last > high {
         return Err(format!("end of range ({last}) above maximum ({high}): {part}"));
     }
     if first > last {
-        return Err(format!("beginning of range ({first}) beyond end of range ({last}): {part}"));
+        return Err(format!("the range {part} runs backwards, from {first} to {last}"));
     }
 
     let step = usize::try_from(step).unwrap_or(usize::MAX);
@@ -287,8 +286,8 @@ mod tests {
         for (invalid, message) in [
             ("x", "expected exactly 5 fields, found 1: [x]"),
             ("61 * * * *", "end of range (61) above maximum (59): 61"),
-            ("a * * * *", "failed to parse int from a: strconv.Atoi: parsing \"a\": invalid syntax"),
-            ("*/0 * * * *", "step of range should be a positive number: */0"),
+            ("a * * * *", "\"a\" is not a number"),
+            ("*/0 * * * *", "the step in */0 must be above 0"),
             ("@never", "unrecognized descriptor: @never"),
             ("@every soon", "failed to parse duration @every soon"),
         ] {

@@ -34,7 +34,7 @@ enum Operator {
     LessThan,
 }
 
-/// An invalid selector, with the upstream error message.
+/// An invalid selector, with the error message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub String);
@@ -76,7 +76,10 @@ impl LabelSelector {
                 "Gt" => Operator::GreaterThan,
                 "Lt" => Operator::LessThan,
                 other => {
-                    return Err(SelectorError(format!("{} is not a valid label selector operator", go_quote(other))));
+                    return Err(SelectorError(format!(
+                        "{} is none of In, NotIn, Exists and DoesNotExist",
+                        go_quote(other)
+                    )));
                 }
             };
 
@@ -219,7 +222,7 @@ impl Parser {
                 Token::Word(_) | Token::Symbol("!") => requirements.push(self.requirement()?),
                 Token::End => return Ok(requirements),
                 other => {
-                    return Err(format!("found '{}', expected: !, identifier, or 'end of string'", other.text()));
+                    return Err(format!("expected a label's key or '!', not '{}'", other.text()));
                 }
             }
             match self.next() {
@@ -227,11 +230,11 @@ impl Parser {
                 Token::Symbol(",") => {
                     if !matches!(self.peek(), Token::Word(_) | Token::Symbol("!")) {
                         let text = self.peek().text();
-                        return Err(format!("found '{text}', expected: identifier after ','"));
+                        return Err(format!("expected a label's key after the comma, not '{text}'"));
                     }
                 }
                 other => {
-                    return Err(format!("found '{}', expected: ',' or 'end of string'", other.text()));
+                    return Err(format!("expected a comma or the end, not '{}'", other.text()));
                 }
             }
         }
@@ -314,7 +317,7 @@ impl Parser {
                             }
                         }
                         Token::Symbol(")") => return Ok(values),
-                        other => return Err(format!("found '{}', expected: ',' or ')'", other.text())),
+                        other => return Err(format!("expected a comma or ')', not '{}'", other.text())),
                     }
                 }
                 Token::Symbol(",") => {
@@ -328,7 +331,7 @@ impl Parser {
                     return Ok(values);
                 }
                 other => {
-                    return Err(format!("found '{}', expected: ',', ')' or identifier", other.text()));
+                    return Err(format!("expected a value, a comma or ')', not '{}'", other.text()));
                 }
             }
         }
@@ -406,7 +409,7 @@ mod tests {
     fn rejects_invalid_selectors() {
         for (text, expected) in [
             ("a b", "unable to parse requirement: found 'b', expected: in, notin, =, ==, !=, gt, lt"),
-            ("a,", "unable to parse requirement: found '', expected: identifier after ','"),
+            ("a,", "unable to parse requirement: expected a label's key after the comma, not ''"),
         ] {
             let error = LabelSelector::parse(text).expect_err(text).to_string();
             assert_eq!(error, expected, "{text}");

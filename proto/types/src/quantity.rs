@@ -29,14 +29,14 @@ pub struct Quantity {
     format: Format,
 }
 
-/// A parse error, with upstream's message.
+/// A parse error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    #[error("unable to parse numeric part of quantity")]
+    #[error("the quantity's number is invalid")]
     Numeric,
-    #[error("unable to parse quantity's suffix")]
+    #[error("the quantity's unit is unknown")]
     Suffix,
 }
 

@@ -22,11 +22,11 @@ pub fn files(site: &CsiFixture<'_>) -> anyhow::Result<()> {
 
     let node = |name: &str| format!("--as system:node:{name} --as-group system:nodes");
     site.system.run(&format!("get secret of-nodes {}", node("a1")))?;
-    site.system.expect_failure(&format!("get secret of-nodes {}", node("a3")), &["no relationship"])?;
-    site.system.expect_failure(&format!("get secret of-controllers {}", node("a1")), &["no relationship"])?;
+    site.system.expect_failure(&format!("get secret of-nodes {}", node("a3")), &["runs no pod that uses"])?;
+    site.system.expect_failure(&format!("get secret of-controllers {}", node("a1")), &["runs no pod that uses"])?;
     let attached =
         site.k.run(r#"get volumeattachments -o jsonpath={.items[?(@.spec.nodeName=="a1")].metadata.name}"#)?;
-    site.k.expect_failure(&format!("get volumeattachment {attached} {}", node("a2")), &["no relationship"])?;
+    site.k.expect_failure(&format!("get volumeattachment {attached} {}", node("a2")), &["runs no pod that uses"])?;
 
     // The object is deleted before the pod has stopped.
     site.k.run("delete pod two --force --grace-period=0")?;

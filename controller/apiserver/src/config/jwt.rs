@@ -19,7 +19,7 @@ pub enum TokenError {
     Signature,
     #[error("the token's {0} is not what this server expects")]
     Claim(&'static str),
-    #[error("service account token has expired")]
+    #[error("the service account token is past its expiry time")]
     Expired,
 }
 

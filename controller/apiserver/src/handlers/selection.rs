@@ -35,7 +35,7 @@ impl Selection {
             None if selection.fields.is_everything() => {
                 Ok(Selection { fields: selection.fields.and("metadata.name", name), ..selection })
             }
-            _ => Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name")),
+            _ => Err(Status::bad_request("the name in the field selector differs from the name in the path")),
         }
     }
 

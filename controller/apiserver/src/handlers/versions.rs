@@ -34,7 +34,7 @@ pub async fn wait_for_revision(state: &State, version: Revision) -> Result<(), S
     }
 }
 
-/// Validates list options, with upstream's messages.
+/// Validates list options.
 pub fn check_options(call: &Call, is_watch: bool) -> Result<(), Status> {
     let query = &call.query;
     let version_match = query.text("resourceVersionMatch");
@@ -69,14 +69,13 @@ pub fn check_options(call: &Call, is_watch: bool) -> Result<(), Status> {
                 ));
             }
             if query.has("continue") {
-                errors
-                    .push(FieldError::forbidden(field, "resourceVersionMatch is forbidden when continue is provided"));
+                errors.push(FieldError::forbidden(field, "cannot be combined with continue"));
             }
             if version_match != "Exact" && version_match != "NotOlderThan" {
                 errors.push(FieldError::not_supported(field, version_match, &["Exact", "NotOlderThan", ""]));
             }
             if version_match == "Exact" && version == "0" {
-                let detail = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
+                let detail = "an exact match needs a resourceVersion other than \"0\"";
                 errors.push(FieldError::forbidden(field, detail));
             }
         }

@@ -39,13 +39,13 @@ impl ContinueToken {
         let bytes = B64.decode(text).map_err(|error| invalid(base64_problem(&error, text)))?;
         let value: Value = skiff_json::from_slice(&bytes).map_err(|_| invalid(json_problem(&bytes)))?;
         if value.get("v").and_then(Value::as_str) != Some("meta.k8s.io/v1") {
-            return Err(invalid("server does not recognize this encoded version".into()));
+            return Err(invalid("its format is unknown".into()));
         }
 
         let start = value.get("start").and_then(Value::as_str).unwrap_or_default().to_string();
         let revision = value.get("rv").and_then(Value::as_i64).unwrap_or_default();
         if revision == 0 {
-            return Err(invalid("incorrect encoded start resourceVersion (version meta.k8s.io/v1)".into()));
+            return Err(invalid("it names no revision".into()));
         }
         if start.is_empty() || start.starts_with('/') || start.split('/').any(|part| part == "..") {
             return Err(invalid("encoded start key empty or not relative".into()));
@@ -62,7 +62,7 @@ fn base64_problem(error: &base64::DecodeError, text: &str) -> String {
         base64::DecodeError::InvalidByte(offset, _) | base64::DecodeError::InvalidLastSymbol(offset, _) => *offset,
         _ => text.len(),
     };
-    format!("illegal base64 data at input byte {offset}")
+    format!("byte {offset} is not base64")
 }
 
 /// Formats a JSON error in Go's wording.

@@ -145,6 +145,6 @@ async fn applies_default_class_and_checks_pvc_expansion() -> anyhow::Result<()> 
     grow("a").await.map_err(anyhow::Error::msg)?;
 
     let error = grow("b").await.expect_err("its class does not allow it");
-    assert!(error.contains("the storageclass that provisions the pvc must support resize"), "{error}");
+    assert!(error.contains("no StorageClass with allowVolumeExpansion"), "{error}");
     Ok(())
 }

@@ -195,7 +195,7 @@ async fn group_is_unavailable_when_server_stops() -> anyhow::Result<()> {
     drop(extension);
     let api_service = until_unavailable(&cluster).await?;
     let [status, _, message] = condition(&api_service.json());
-    let expect = "failing or missing response from https://boats.default.svc/apis/sea.example.com/v1: ";
+    let expect = "https://boats.default.svc/apis/sea.example.com/v1 did not respond successfully: ";
     assert!(status == "False" && message.starts_with(expect), "{message}");
 
     let unavailable = RawRequest::get(BOATS).send(&cluster).await?;
@@ -280,7 +280,7 @@ async fn built_in_groups_have_local_apiservices() -> anyhow::Result<()> {
     let apps =
         api_services.iter().find(|service| service["metadata"]["name"] == "v1.apps").cloned().unwrap_or_default();
     assert_eq!(apps["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"], "onstart");
-    assert_eq!(condition(&apps), ["True", "Local", "Local APIServices are always available"]);
+    assert_eq!(condition(&apps), ["True", "Local", "The API server itself serves this version"]);
 
     // APIServices of CRD groups follow their CRDs.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

@@ -159,13 +159,7 @@ async fn prevents_privilege_escalation() -> anyhow::Result<()> {
     let table = [
         ("POST", path.clone(), role("own", &label, "pods"), 201, ""),
         ("POST", path.clone(), role("more", &label, "secrets"), 403, "not currently held"),
-        (
-            "POST",
-            path.clone(),
-            aggregating.clone(),
-            403,
-            "must have cluster-admin privileges to use the aggregationRule",
-        ),
+        ("POST", path.clone(), aggregating.clone(), 403, "only a cluster administrator may set one"),
         ("PATCH", role_path("own"), json!({"metadata": {"labels": {"a": "b"}}}), 200, ""),
         (
             "PATCH",
@@ -179,17 +173,17 @@ async fn prevents_privilege_escalation() -> anyhow::Result<()> {
             role_path("own"),
             json!({"aggregationRule": aggregating["aggregationRule"]}),
             403,
-            "cluster-admin privileges",
+            "only a cluster administrator",
         ),
         // The label alone would give all readers access to Secrets.
         ("PATCH", role_path("system:node"), json!({"metadata": {"labels": label}}), 403, "not currently held"),
-        ("PATCH", role_path("view"), json!({"metadata": {"labels": {"a": "b"}}}), 403, "cluster-admin privileges"),
+        ("PATCH", role_path("view"), json!({"metadata": {"labels": {"a": "b"}}}), 403, "only a cluster administrator"),
         (
             "PATCH",
             role_path("view"),
             json!({"aggregationRule": {"clusterRoleSelectors": [{}]}}),
             403,
-            "cluster-admin privileges",
+            "only a cluster administrator",
         ),
         ("PATCH", role_path("system:node"), json!({"metadata": {"finalizers": ["a.example/b"]}}), 200, ""),
     ];

@@ -189,7 +189,7 @@ async fn rejects_invalid_crd() -> anyhow::Result<()> {
         "a group without a dot",
         "/spec/group",
         json!("sea"),
-        "spec.group: Invalid value: \"sea\": should be a domain with at least one dot",
+        "spec.group: Invalid value: \"sea\": needs a domain with a dot",
     )
     .await?;
     check("no such scope", "/spec/scope", json!("World"), "spec.scope: Unsupported value: \"World\"").await?;
@@ -200,7 +200,7 @@ async fn rejects_invalid_crd() -> anyhow::Result<()> {
         "set `storage` to true on one version and to false on all others",
     )
     .await?;
-    check("one version twice", "/spec/versions/0/name", json!("v1"), "must contain unique version names").await?;
+    check("one version twice", "/spec/versions/0/name", json!("v1"), "two versions have the same name").await?;
     check("no schema", "/spec/versions/1/schema", json!({}), "spec.versions[1].schema.openAPIV3Schema: Required value")
         .await?;
     check(
@@ -212,7 +212,7 @@ async fn rejects_invalid_crd() -> anyhow::Result<()> {
     .await?;
 
     let schema = "/spec/versions/1/schema/openAPIV3Schema/properties/spec";
-    check("a field without a type", schema, json!({}), "must not be empty for specified object fields").await?;
+    check("a field without a type", schema, json!({}), "each property needs a type").await?;
     let rules = json!([{"rule": "self.sails > 1"}]);
     check(
         "a rule about a field that is not there",

@@ -244,7 +244,7 @@ async fn invalid_configuration_fails_startup() -> anyhow::Result<()> {
         start(configuration(&[issuer], Value::Null)).await.err().map(|error| format!("{error:#}")).unwrap_or_default();
     assert!(
         message
-            .contains("authentication.yaml: jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https"),
+            .contains("authentication.yaml: jwt[0].issuer.url: Invalid value: \"http://a\": must start with https://"),
         "{message}"
     );
 

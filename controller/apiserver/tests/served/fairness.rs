@@ -104,7 +104,7 @@ async fn recreates_mandatory_objects() -> anyhow::Result<()> {
 
     let change = json!({"spec": {"matchingPrecedence": 9999}});
     let error = admin.patch(&schemas, "", "catch-all", "", PatchType::Merge, &change).await.expect_err("it is fixed");
-    assert!(error.message.contains("spec of 'catch-all' must equal the fixed value"), "{error}");
+    assert!(error.message.contains("the spec of the built-in object 'catch-all' cannot change"), "{error}");
 
     // A deleted mandatory object is recreated; a suggested one is not.
     for name in ["catch-all", "service-accounts"] {

@@ -104,9 +104,9 @@ async fn honors_resource_version_match() -> anyhow::Result<()> {
 
     for (query, part) in [
         ("resourceVersionMatch=Exact", "resourceVersionMatch is forbidden unless resourceVersion is provided"),
-        ("resourceVersion=0&resourceVersionMatch=Exact", "\"exact\" is forbidden for resourceVersion \"0\""),
+        ("resourceVersion=0&resourceVersionMatch=Exact", "needs a resourceVersion other than \"0\""),
         ("resourceVersion=1&resourceVersionMatch=Near", "Unsupported value: \"Near\""),
-        ("resourceVersion=1&resourceVersionMatch=Exact&continue=x", "forbidden when continue is provided"),
+        ("resourceVersion=1&resourceVersionMatch=Exact&continue=x", "cannot be combined with continue"),
         ("sendInitialEvents=true", "sendInitialEvents is forbidden for list"),
     ] {
         let (code, status) = get(query).await?;

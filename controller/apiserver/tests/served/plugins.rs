@@ -60,6 +60,6 @@ async fn enabled_plugins_take_effect() -> anyhow::Result<()> {
     check_existing_pod_unchanged(&cluster).await?;
     let result = cluster.create("", "pods", "default", pod("other", json!({"disk": "slow"}))).await;
     let message = result.map(|created| created.to_string()).unwrap_err().to_string();
-    assert!(message.contains("pod node label selector conflicts with its namespace node label selector"), "{message}");
+    assert!(message.contains("nodeSelector contradicts that of its namespace"), "{message}");
     Ok(())
 }

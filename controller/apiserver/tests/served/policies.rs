@@ -147,7 +147,7 @@ async fn an_expression_that_loops_is_stopped() -> anyhow::Result<()> {
     server.policy("Validating", "loops", spec, json!({})).await?;
 
     let denied = server.send_request("POST", PODS, pod("a")).await?;
-    assert!(denied.message().contains("actual cost limit exceeded"), "{}", denied.text);
+    assert!(denied.message().contains("exceeded its cost limit"), "{}", denied.text);
 
     // The policy can be deleted, because policies never apply to policies.
     server.send_request("DELETE", &format!("{}/loops", path_of("Validating")), Value::Null).await?;

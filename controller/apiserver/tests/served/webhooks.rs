@@ -275,14 +275,14 @@ async fn reports_invalid_webhook_response() -> anyhow::Result<()> {
     configure(&cluster, "Mutating", "odd", &hook, "configmaps", json!({"failurePolicy": "Ignore"})).await?;
 
     let failed = admin_request(&cluster, "POST", MAPS, map("nowhere")).await?;
-    let cause = "add operation does not apply: doc is missing path: \"/metadata/labels/a\": missing value";
+    let cause = "add failed, because the object has nothing at \"/metadata/labels/a\"";
     assert_eq!((failed.code, failed.message()), (500, format!("Internal error occurred: {cause}")));
 
     expect_status(&cluster, "POST", MAPS, map("untyped"), 201).await?;
     let strict = json!({"failurePolicy": "Fail"});
     configure(&cluster, "Validating", "strict", &hook, "configmaps", strict).await?;
     let failed = admin_request(&cluster, "POST", MAPS, map("m")).await?;
-    let cause = "received invalid webhook response: validating webhook may not return response.patch";
+    let cause = "received invalid webhook response: the response has a patch, which only a mutating webhook can send";
     let expected = format!("Internal error occurred: failed calling webhook \"strict.example.com\": {cause}");
     assert_eq!((failed.code, failed.message()), (500, expected));
     Ok(())

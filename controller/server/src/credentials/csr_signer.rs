@@ -214,7 +214,7 @@ fn validate_serving(requester: &CsrSubject, usages: &[String]) -> Option<String>
             "usages did not match [server auth], with digital signature and key encipherment allowed beside it"
         }
         () if !is_node_subject(requester) => NO_NODE,
-        () if !requester.has_alt_names => "DNS or IP subjectAltName is required",
+        () if !requester.has_alt_names => "the request must name a host or an IP address in subjectAltName",
         () => return None,
     };
     Some(reason.into())
@@ -295,7 +295,7 @@ mod tests {
         check(
             "a serving certificate without hosts",
             object(&node(&[]), SERVING, serving, &["Approved"]),
-            "subjectAltName is required",
+            "an IP address in subjectAltName",
         );
         check(
             "a serving certificate for a user",

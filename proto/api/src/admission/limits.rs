@@ -161,11 +161,11 @@ impl Bounds<'_> {
         for (name, max_ratio) in amounts(item, "maxLimitRequestRatio") {
             let prefix = format!("{name} max limit to request ratio per {} is {max_ratio}", self.kind);
             let Some(request) = self.requests.get(&name).filter(|request| !request.is_zero()) else {
-                violations.push(format!("{prefix}, but no request is specified or request is 0"));
+                violations.push(format!("{prefix}, which needs a request above 0"));
                 continue;
             };
             let Some(limit) = self.limits.get(&name).filter(|limit| !limit.is_zero()) else {
-                violations.push(format!("{prefix}, but no limit is specified or limit is 0"));
+                violations.push(format!("{prefix}, which needs a limit above 0"));
                 continue;
             };
             let ratio = limit.ratio(request);

@@ -45,7 +45,7 @@ impl MutatingPolicy {
     /// defaults after each mutation.
     ///
     /// # Errors
-    /// A mutation failed, in upstream's wording. Earlier mutations remain applied.
+    /// A mutation failed. Earlier mutations remain applied.
     pub fn mutate<'p>(
         &'p self,
         scope: &mut AdmissionScope<'p>,
@@ -109,9 +109,7 @@ fn mismatches(value: &dyn crate::cel::Val) -> Vec<String> {
     let mut errors = Vec::new();
     crate::cel::visit_typed_objects(value, &mut |path, name| {
         if path != name {
-            let reason = format!(
-                "unexpected type name {name:?}, expected {path:?}, which matches field name path from root Object type"
-            );
+            let reason = format!("the type at this place is {path:?}, not {name:?}");
             errors.push(reason);
         }
     });
@@ -120,7 +118,7 @@ fn mismatches(value: &dyn crate::cel::Val) -> Vec<String> {
 
 fn apply_patch(object: &Value, steps: Value) -> Result<Value, String> {
     let Value::Array(steps) = steps else {
-        return Err("type mismatch: JSONPatchType.expression should evaluate to array".into());
+        return Err("the expression of a JSON patch must return a list".into());
     };
     let apply = |steps: &[Value]| {
         let bytes = skiff_json::to_vec(steps).map_err(|error| error.to_string())?;
@@ -165,7 +163,7 @@ mod tests {
         check(json!([test("1"), add]), Ok(json!({"data": {"a": "1", "b": "2"}})));
         check(json!([add, test("2"), add]), Ok(object.clone()));
         check(json!([add, {"op": "remove", "path": "/none"}, test("1")]), Err("JSON Patch: "));
-        check(json!({}), Err("should evaluate to array"));
+        check(json!({}), Err("must return a list"));
 
         let double = |n: usize| json!({"op": "copy", "from": "/data", "path": format!("/data/c{n}")});
         check((0..60).map(double).collect(), Err("the copy operations of a JSON patch"));

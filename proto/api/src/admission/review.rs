@@ -118,7 +118,7 @@ impl ReviewCall<'_> {
     /// Parses and validates a response.
     ///
     /// # Errors
-    /// The response is invalid. Messages use upstream's wording.
+    /// The response is invalid.
     pub fn read(&self, body: &[u8]) -> Result<ReviewResponse, InvalidReview> {
         let review: Value = skiff_json::from_slice(body).map_err(|cause| format!("failed to call webhook: {cause}"))?;
         Ok(self.parse_review(&review).map_err(|cause| format!("received invalid webhook response: {cause}"))?)
@@ -159,12 +159,16 @@ impl ReviewCall<'_> {
         let patch_type = response.get("patchType").filter(|patch_type| !patch_type.is_null());
         match (self.mutates, self.version, patch.is_empty(), patch_type) {
             (_, _, true, None) | (_, "v1beta1", true, _) | (false, "v1beta1", ..) => return Ok(None),
-            (false, _, false, _) => return Err("validating webhook may not return response.patch".into()),
-            (false, _, true, _) => return Err("validating webhook may not return response.patchType".into()),
-            (true, "v1", false, None) => {
-                return Err("webhook returned response.patch but not response.patchType".into());
+            (false, _, false, _) => {
+                return Err("the response has a patch, which only a mutating webhook can send".into());
             }
-            (true, _, true, _) => return Err("webhook returned response.patchType but not response.patch".into()),
+            (false, _, true, _) => {
+                return Err("the response has a patchType, which only a mutating webhook can send".into());
+            }
+            (true, "v1", false, None) => {
+                return Err("the response has a patch without a patchType".into());
+            }
+            (true, _, true, _) => return Err("the response has a patchType without a patch".into()),
             (true, "v1", false, Some(patch_type)) if patch_type != "JSONPatch" => {
                 return Err(format!("unsupported patch type {patch_type}"));
             }
@@ -206,7 +210,7 @@ pub fn no_dry_run(webhook: &str) -> Status {
 
 /// The error for a patch on an operation without an object, such as a deletion.
 pub fn unexpected_patch(webhook: &str) -> Status {
-    let cause = "attempted to modify the object, which is not supported for this operation";
+    let cause = "sent a patch, but this operation has no object to change";
     Status::internal_error(format!("admission webhook {webhook:?} {cause}"))
 }
 
@@ -307,17 +311,12 @@ mod tests {
         check("v1beta1", true, approval(json!({"uid": ""})), Ok(None));
         check("v1", true, approval(json!({"patch": "W10=", "patchType": "JSONPatch"})), Ok(Some(b"[]")));
         check("v1beta1", true, approval(json!({"patch": "W10="})), Ok(Some(b"[]")));
-        check(
-            "v1",
-            true,
-            approval(json!({"patch": "W10="})),
-            Err("webhook returned response.patch but not response.patchType"),
-        );
+        check("v1", true, approval(json!({"patch": "W10="})), Err("the response has a patch without a patchType"));
         check(
             "v1",
             true,
             approval(json!({"patchType": "JSONPatch"})),
-            Err("webhook returned response.patchType but not response.patch"),
+            Err("the response has a patchType without a patch"),
         );
         check(
             "v1",
@@ -329,7 +328,7 @@ mod tests {
             "v1",
             false,
             approval(json!({"patch": "W10=", "patchType": "JSONPatch"})),
-            Err("validating webhook may not return response.patch"),
+            Err("the response has a patch, which only a mutating webhook can send"),
         );
         check(
             "v1",

@@ -116,10 +116,7 @@ mod tests {
                 "apps/v1, Kind=Deployment: ERROR: <input>:1:7: undefined field 'replicas'\n | object.replicas > 1\n | ......^",
             ),
         );
-        check("object.spec.replicas == '3'", Some("found no matching overload for '_==_' applied to '(int, string)'"));
-        check(
-            "variables.n.startsWith('a')",
-            Some("found no matching overload for 'startsWith' applied to 'int.(string)'"),
-        );
+        check("object.spec.replicas == '3'", Some("no overload of '_==_' takes '(int, string)'"));
+        check("variables.n.startsWith('a')", Some("no overload of 'startsWith' takes 'int.(string)'"));
     }
 }

@@ -166,9 +166,7 @@ impl Annotation {
 
     fn unsupported(&self, kind: &str) -> String {
         let text = &self.text;
-        format!(
-            "valueExpression '{text}' resulted in unsupported return type: {kind}. Return type must be either string or null."
-        )
+        format!("valueExpression '{text}' must return a string or null, not {kind}")
     }
 }
 
@@ -238,7 +236,7 @@ mod tests {
         let found = evaluate(json!({"auditAnnotations": annotations}));
 
         assert_eq!(found.annotations, [("n".to_string(), "has 3".to_string())]);
-        let expected_error = "valueExpression 'object.spec.replicas' resulted in unsupported return type: int. Return type must be either string or null.";
+        let expected_error = "valueExpression 'object.spec.replicas' must return a string or null, not int";
         assert_eq!(found.errors, [expected_error]);
     }
 }

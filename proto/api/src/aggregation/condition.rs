@@ -27,7 +27,7 @@ impl Availability {
 
 /// The availability of a group that this server serves.
 pub fn local() -> Availability {
-    Availability { is_available: true, reason: "Local", message: "Local APIServices are always available".into() }
+    Availability { is_available: true, reason: "Local", message: "The API server itself serves this version".into() }
 }
 
 /// Checks the Service and its EndpointSlices. `None` means that the backend may be available and should be probed.
@@ -44,17 +44,11 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
     }
     let Some(service_port) = meta::list_at(service, &["spec", "ports"]).iter().find(|entry| entry["port"] == *port)
     else {
-        return unavailable(
-            "ServicePortError",
-            format!("service/{name} in {namespace:?} is not listening on port {port}"),
-        );
+        return unavailable("ServicePortError", format!("the Service {name} in {namespace:?} has no port {port}"));
     };
 
     if slices.is_empty() {
-        return unavailable(
-            "EndpointsNotFound",
-            format!("cannot find endpointslices for service/{name} in {namespace:?}"),
-        );
+        return unavailable("EndpointsNotFound", format!("the Service {name} in {namespace:?} has no EndpointSlice"));
     }
 
     let port_name = meta::str_at(service_port, &["name"]);
@@ -63,9 +57,7 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
             && meta::list_at(slice, &["ports"]).iter().any(|port| meta::str_at(port, &["name"]) == port_name)
     };
     if !slices.iter().any(is_ready) {
-        let message = format!(
-            "endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"
-        );
+        let message = format!("the Service {name} in {namespace:?} has no endpoint for the port {port_name:?}");
         return unavailable("MissingEndpoints", message);
     }
 
@@ -119,18 +111,15 @@ mod tests {
         check(
             Some(service("ClusterIP", 80)),
             &[slice(true, "https")],
-            Some(("ServicePortError", "service/api in \"shop\" is not listening on port 443")),
+            Some(("ServicePortError", "the Service api in \"shop\" has no port 443")),
         );
         check(
             Some(service("ClusterIP", 443)),
             &[],
-            Some(("EndpointsNotFound", "cannot find endpointslices for service/api in \"shop\"")),
+            Some(("EndpointsNotFound", "the Service api in \"shop\" has no EndpointSlice")),
         );
 
-        let missing = Some((
-            "MissingEndpoints",
-            "endpointslices for service/api in \"shop\" have no addresses with port name \"https\"",
-        ));
+        let missing = Some(("MissingEndpoints", "the Service api in \"shop\" has no endpoint for the port \"https\""));
         check(Some(service("ClusterIP", 443)), &[slice(false, "https"), slice(true, "other")], missing);
         check(Some(service("ClusterIP", 443)), &[slice(true, "https")], None);
         check(Some(service("ExternalName", 80)), &[], None);

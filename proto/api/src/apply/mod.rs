@@ -53,7 +53,7 @@ pub fn apply(
 ) -> Result<Value, Status> {
     if meta::api_version(applied) != kind.api_version() {
         let text = format!(
-            "Incorrect version specified in apply patch. Specified patch version: {}, expected: {}",
+            "the applied object has the apiVersion {}, but the path has {}",
             meta::api_version(applied),
             kind.api_version()
         );

@@ -10,13 +10,13 @@ use skiff_json::Value;
 /// Merges the applied configuration into the object.
 ///
 /// # Errors
-/// Fails with the upstream message if a field is not in the schema, or if the configuration sets an atomic value, which
-/// other managers may have contributed to.
+/// Fails if a field is not in the schema, or if the configuration sets an atomic value, which other managers may have
+/// contributed to.
 pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, String> {
     let schema_ref = SchemaRef::Type(schema);
     let problems = typed::check(schema_ref, applied);
     if !problems.is_empty() {
-        return Err(format!("failed to convert patch object to typed object: {}", problems.join(", ")));
+        return Err(format!("the patch does not fit the object's schema: {}", problems.join(", ")));
     }
 
     let mut atomic = Vec::new();

@@ -24,12 +24,12 @@ const DEPTH_MAX: usize = 2 * skiff_objects::size::DEPTH_MAX;
 /// Cost of one authorization check.
 const AUTHORIZATION_UNITS: u64 = 5_000;
 
-/// Error for an expression that exceeds the per-call limit. The wording is from cel-go.
-pub(crate) const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
+/// Error for an expression that exceeds the per-call limit.
+pub(crate) const COST_LIMIT_EXCEEDED: &str = "the expression exceeded its cost limit";
 
-/// Error for an exhausted total budget. The wording is from the reference server.
+/// Error for an exhausted total budget.
 pub(crate) const BUDGET_EXHAUSTED: &str =
-    "validation failed due to running out of cost budget, no further validation rules will be run";
+    "the rules exceeded their cost budget, so the remaining ones were not checked";
 
 /// The remaining cost budget.
 #[derive(Debug)]

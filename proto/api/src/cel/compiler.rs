@@ -40,7 +40,7 @@ impl BatchCompiler {
     /// Analyzes an expression over values declared by `root`.
     ///
     /// # Errors
-    /// Returns syntax and type errors with the upstream messages.
+    /// Returns syntax and type errors.
     pub fn analyze<'s>(
         &self,
         text: &str,

@@ -35,7 +35,7 @@ impl ExpectedType {
     }
 }
 
-/// Compiles an expression and returns the upstream error message, if any.
+/// Compiles an expression and returns the error message, if any.
 pub(crate) fn compile_error(text: &str, declarations: &Declarations<'_>, expected: ExpectedType) -> Option<String> {
     match compile_typed(text, declarations) {
         Ok((_, result_type)) => expected.mismatch(&result_type),

@@ -62,7 +62,7 @@ pub(super) fn with_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Resu
 /// of `&&` and `||` do not add depth.
 pub(super) fn check(text: &str) -> Result<usize, String> {
     if text.len() > BYTES_MAX {
-        return Err(format!("expression code point size exceeds limit: size: {}, limit {BYTES_MAX}", text.len()));
+        return Err(format!("the expression has {} bytes, and the limit is {BYTES_MAX}", text.len()));
     }
     let nesting = depth(text);
     if nesting > DEPTH_MAX {

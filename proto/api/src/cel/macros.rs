@@ -87,7 +87,7 @@ fn two_variable_macro(name: &str, args: usize, loop_kind: Loop) -> Macro {
 fn variable_name(helper: &MacroExprHelper<'_>, arg: IdedExpr) -> Result<String, ParseError> {
     match arg.expr {
         Expr::Ident(name) => Ok(name),
-        _ => Err(helper.new_error(arg.id, "argument must be a simple name")),
+        _ => Err(helper.new_error(arg.id, "expected the name of a variable")),
     }
 }
 

@@ -101,7 +101,7 @@ impl Program {
     /// Evaluates the expression and passes the value to `inspect`.
     ///
     /// # Errors
-    /// Returns the upstream message for a runtime error or an exceeded cost limit ([`COST_LIMIT_EXCEEDED`],
+    /// Returns the message for a runtime error or an exceeded cost limit ([`COST_LIMIT_EXCEEDED`],
     /// [`BUDGET_EXHAUSTED`]).
     pub fn evaluate<T: Send>(
         &self,
@@ -141,7 +141,7 @@ impl Program {
 /// Compiles an expression against typed variables and returns its result type.
 ///
 /// # Errors
-/// Returns syntax and type errors with the upstream messages.
+/// Returns syntax and type errors.
 pub(crate) fn compile_typed<'s>(text: &str, declarations: &Declarations<'s>) -> Result<(Program, Type<'s>), String> {
     let depth = depth::check(text)?;
     let compile = || {

@@ -54,7 +54,7 @@ fn supports_two_variable_comprehensions() {
         "self.labels.transformMapEntry(k, v, {v: k}) == {'1': 'a', '2': 'b'}",
         "self.list.all(i, v, self.labels.all(k, w, i < 3 && w != ''))",
     ]);
-    assert!(evaluate("self.list.all(i.x, v, true)").unwrap_err().contains("argument must be a simple name"));
+    assert!(evaluate("self.list.all(i.x, v, true)").unwrap_err().contains("expected the name of a variable"));
 }
 
 #[test]

@@ -181,7 +181,7 @@ pub(crate) fn no_backsteps(errors: &mut Errors, target: &str, path: &Path) {
 pub(crate) fn local_non_reserved_path(errors: &mut Errors, target: &str, path: &Path) {
     local_descending_path(errors, target, path);
     if target.starts_with("..") && !target.starts_with("../") {
-        errors.push(FieldError::invalid(path, target, "must not start with '..'"));
+        errors.push(FieldError::invalid(path, target, "cannot have a leading '..'"));
     }
 }
 
@@ -215,7 +215,7 @@ pub(crate) fn int_or_percent_value(value: &Value) -> i64 {
 
 pub(crate) fn not_more_than_100_percent(errors: &mut Errors, value: &Value, path: &Path) {
     if value.as_str().is_some_and(|text| text.ends_with('%')) && int_or_percent_value(value) > 100 {
-        errors.push(FieldError::invalid(path, value.clone(), "must not be greater than 100%"));
+        errors.push(FieldError::invalid(path, value.clone(), "must be at most 100%"));
     }
 }
 

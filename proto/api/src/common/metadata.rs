@@ -51,7 +51,7 @@ pub(crate) fn create(errors: &mut Errors, is_namespaced: bool, object: &Value, r
             invalid_all(errors, &path.child("namespace"), namespace, names::dns1123_label(namespace));
         }
     } else if !namespace.is_empty() {
-        errors.push(FieldError::forbidden(path.child("namespace"), "not allowed on this type"));
+        errors.push(FieldError::forbidden(path.child("namespace"), "this kind has no namespaces"));
     }
 
     if meta::generation(object) < 0 {
@@ -160,7 +160,7 @@ fn owners(errors: &mut Errors, object: &Value, path: &Path) {
     for owner in owners {
         let (group, version) = split_api_version(text(owner, "apiVersion"));
         if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
-            let detail = "version must not be empty";
+            let detail = "must have the form VERSION or GROUP/VERSION";
             errors.push(FieldError::invalid(path.child("apiVersion"), text(owner, "apiVersion"), detail));
         }
         for key in ["kind", "name", "uid"] {

@@ -61,13 +61,13 @@ fn renamed_label(key: &str) -> Option<(&'static str, &'static str)> {
 
 /// Deprecated or non-functional volume types.
 const VOLUMES: [(&str, &str); 10] = [
-    ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
-    ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
+    ("gitRepo", "Kubernetes turned this volume type off in 1.33"),
+    ("photonPersistentDisk", "Kubernetes removed this volume type in 1.16"),
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
-    ("storageos", "deprecated in v1.22, non-functional in v1.25+"),
-    ("flocker", "deprecated in v1.22, non-functional in v1.25+"),
-    ("quobyte", "deprecated in v1.22, non-functional in v1.25+"),
-    ("glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
+    ("storageos", "Kubernetes removed this volume type in 1.25"),
+    ("flocker", "Kubernetes removed this volume type in 1.25"),
+    ("quobyte", "Kubernetes removed this volume type in 1.25"),
+    ("glusterfs", "Kubernetes removed this volume type in 1.26"),
     ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
     ("awsElasticBlockStore", "deprecated in v1.17, non-functional in v1.27+"),
@@ -125,9 +125,9 @@ pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, prefix: &str) {
         if key == "seccomp.security.alpha.kubernetes.io/pod"
             || key.starts_with("container.seccomp.security.alpha.kubernetes.io/")
         {
-            out.push(format!("{path}: non-functional in v1.27+; use the \"seccompProfile\" field instead"));
+            out.push(format!("{path}: has no effect; set the field \"seccompProfile\""));
         } else if key.starts_with("container.apparmor.security.beta.kubernetes.io/") {
-            out.push(format!("{path}: deprecated since v1.30; use the \"appArmorProfile\" field instead"));
+            out.push(format!("{path}: is deprecated; set the field \"appArmorProfile\""));
         } else if key == "security.alpha.kubernetes.io/sysctls" || key == "security.alpha.kubernetes.io/unsafe-sysctls"
         {
             out.push(format!("{path}: non-functional in v1.11+; use the \"sysctls\" field instead"));

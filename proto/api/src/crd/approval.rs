@@ -1,7 +1,6 @@
 //! The `api-approved.kubernetes.io` annotation, which CRDs in protected Kubernetes groups must have.
 //!
 //! Source: Kubernetes API reference, `CustomResourceDefinition`, condition `KubernetesAPIApprovalPolicyConformant`.
-//! Messages match upstream.
 
 use skiff_json::Value;
 use skiff_types::meta;
@@ -54,7 +53,7 @@ impl Approval {
         match self {
             Approval::Missing => format!("{requirement}, {SEE}"),
             Approval::Invalid => {
-                format!("{requirement} with either a URL or a reason starting with \"unapproved\", {SEE}")
+                format!("{requirement}, whose value is a URL or starts with \"unapproved\", {SEE}")
             }
             Approval::Unapproved => format!("not approved: {annotation:?}"),
             Approval::Approved => format!("approved in {annotation}"),

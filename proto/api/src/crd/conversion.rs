@@ -74,7 +74,7 @@ impl Conversion {
         }
         let checked = originals.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
             let checked = check_converted(original, converted, desired_version);
-            checked.map_err(|reason| format!("returned invalid converted object at index {index}: {reason}"))
+            checked.map_err(|reason| format!("object {index} of its response is invalid: {reason}"))
         });
         Ok(checked.collect::<Result<_, String>>()?)
     }
@@ -123,8 +123,7 @@ fn check_converted(original: &Value, mut converted: Value, desired_version: &str
         }
     }
 
-    let converted_metadata =
-        converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
+    let converted_metadata = converted.get("metadata").and_then(Value::as_object).ok_or("it has no metadata")?;
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     for key in ["labels", "annotations"] {
         match converted_metadata.get(key).filter(|map| !map.is_null()) {
@@ -147,7 +146,7 @@ fn check_converted(original: &Value, mut converted: Value, desired_version: &str
 
 fn check_map(key: &str, map: &Map) -> Result<(), String> {
     if let Some((name, _)) = map.iter().find(|(_, value)| !value.is_string()) {
-        return Err(format!("metadata.{key}[{name}] must be a string"));
+        return Err(format!("metadata.{key}[{name}] is not a string"));
     }
     let mut errors = Errors::new();
     let path = Path::new("metadata").child(key);
@@ -194,7 +193,7 @@ mod tests {
             Ok(json!({"name": "a", "uid": "1", "generation": 3, "labels": {"k": "v"}})),
         );
 
-        let prefix = "returned invalid converted object at index 0:";
+        let prefix = "object 0 of its response is invalid:";
         check(json!([]), Err("returned 0 objects, expected 1"));
         check(
             json!([ship("v1", same_identity)]),
@@ -207,7 +206,7 @@ mod tests {
         check(json!([ship("v2", json!({"name": "a"}))]), Err(&format!("{prefix} must have the same UID: 1 != ")));
 
         let numeric_label = json!({"name": "a", "uid": "1", "labels": {"k": 1}});
-        check(json!([ship("v2", numeric_label)]), Err(&format!("{prefix} metadata.labels[k] must be a string")));
+        check(json!([ship("v2", numeric_label)]), Err(&format!("{prefix} metadata.labels[k] is not a string")));
     }
 
     #[test]

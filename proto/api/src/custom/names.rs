@@ -85,7 +85,7 @@ pub fn desired_status(
             Some(("False", "Installing", "the caBundle of its conversion webhook has no certificate".to_string()))
         }
         (None, false) => Some(("True", "InitialNamesAccepted", "the initial names have been accepted".to_string())),
-        (Some(_), false) => Some(("False", "NotAccepted", "not all names are accepted".to_string())),
+        (Some(_), false) => Some(("False", "NotAccepted", "some of the names are in use".to_string())),
     };
     if let Some(established) = established {
         set_condition(&mut status, CONDITION_ESTABLISHED, established, now);
@@ -226,7 +226,7 @@ mod tests {
         let no_conflict =
             "NamesAccepted=True no conflicts found; Established=True the initial names have been accepted";
         let taken = |name: &str| {
-            format!("NamesAccepted=False {name} is already in use; Established=False not all names are accepted")
+            format!("NamesAccepted=False {name} is already in use; Established=False some of the names are in use")
         };
 
         check("ships", "Ship", "sh", no_conflict);

@@ -76,12 +76,9 @@ impl Classifier {
 /// A FlowSchema's conditions with `Dangling` updated, or `None` if it is unchanged.
 pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -> Option<Vec<Value>> {
     let level = meta::str_at(schema, &["spec", "priorityLevelConfiguration", "name"]);
-    let (status, reason, suffix) = if level_exists {
-        ("False", "Found", "and it exists")
-    } else {
-        ("True", "NotFound", "but there is no such object")
-    };
-    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {suffix}");
+    let (status, reason, suffix) =
+        if level_exists { ("False", "Found", "which exists") } else { ("True", "NotFound", "which does not exist") };
+    let message = format!("The priority level is {level:?}, {suffix}");
 
     let mut conditions = meta::list_at(schema, &["status", "conditions"]).to_vec();
     let is_dangling = |condition: &Value| meta::str_at(condition, &["type"]) == "Dangling";
@@ -258,7 +255,7 @@ mod tests {
         assert_eq!(
             conditions[1],
             json!({"type": "Dangling", "status": "True", "lastTransitionTime": "2026-01-02T03:04:05Z", "reason": "NotFound",
-                "message": "This FlowSchema references the PriorityLevelConfiguration object named \"l\" but there is no such object"})
+                "message": "The priority level is \"l\", which does not exist"})
         );
 
         schema["status"]["conditions"] = json!(conditions);

@@ -21,8 +21,7 @@ pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, Status> {
     json_patch_detailed(doc, patch)?.map_err(|_| does_not_apply())
 }
 
-/// Like [`json_patch`], but returns the upstream message for an operation that does not apply. Webhook authors search
-/// for those messages.
+/// Like [`json_patch`], but returns the reason why an operation does not apply, for the author of a webhook.
 pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, String>, Status> {
     let parsed: Value = skiff_json::from_slice(patch).map_err(|error| undecodable_body(&error))?;
     let operations = match parsed {
@@ -35,8 +34,7 @@ pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, St
         }
     };
     if operations.len() > OPERATIONS_MAX {
-        let detail =
-            format!("The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {}", operations.len());
+        let detail = format!("the JSON patch has {} operations, and the limit is {OPERATIONS_MAX}", operations.len());
         return Err(Status::too_large(&detail));
     }
 
@@ -61,19 +59,19 @@ fn failure_message(doc: &Value, operation: &Value) -> String {
 
     match op {
         "add" | "remove" if !has_parent => {
-            format!("{op} operation does not apply: doc is missing path: {path:?}: missing value")
+            format!("{op} failed, because the object has nothing at {path:?}")
         }
         "replace" if !has_parent => {
-            format!("{op} operation does not apply: doc is missing path: {path}: missing value")
+            format!("{op} failed, because the object has nothing at {path}")
         }
-        "replace" => format!("{op} operation does not apply: doc is missing key: {path}: missing value"),
+        "replace" => format!("{op} failed, because the object has no key at {path}"),
         "remove" => {
             let key = path.rsplit('/').next().map(decode_token).unwrap_or_default();
-            format!("error in remove for path: '{path}': Unable to remove nonexistent key: {key}: missing value")
+            format!("remove failed at '{path}', because there is no key {key}")
         }
-        "add" => format!("error in add for path: '{path}': Unable to access invalid index: invalid index referenced"),
+        "add" => format!("add failed at '{path}', because the list has no such index"),
         "move" | "copy" if find(doc, from).is_none() => {
-            format!("{op} operation does not apply: doc is missing from path: {from}: missing value")
+            format!("{op} failed, because the object has nothing at its source {from}")
         }
         "move" | "copy" => format!("error in {op} for path: '{path}': missing value"),
         "test" => format!("testing path {path} failed: test failed"),
@@ -343,11 +341,11 @@ mod tests {
             assert_eq!(json_patch_detailed(&doc, patch.as_bytes()), Ok(Err(expected.to_string())), "{patch}");
         };
 
-        check("add", "/x/y", "add operation does not apply: doc is missing path: \"/x/y\": missing value");
-        check("replace", "/x/y", "replace operation does not apply: doc is missing path: /x/y: missing value");
-        check("replace", "/l/-", "replace operation does not apply: doc is missing key: /l/-: missing value");
+        check("add", "/x/y", "add failed, because the object has nothing at \"/x/y\"");
+        check("replace", "/x/y", "replace failed, because the object has nothing at /x/y");
+        check("replace", "/l/-", "replace failed, because the object has no key at /l/-");
 
-        let missing_key = "error in remove for path: '/a/c~1d': Unable to remove nonexistent key: c/d: missing value";
+        let missing_key = "remove failed at '/a/c~1d', because there is no key c/d";
         check("remove", "/a/c~1d", missing_key);
         check("test", "/a/b", "testing path /a/b failed: test failed");
         check("twist", "/a", "Unexpected kind: twist");

@@ -163,7 +163,7 @@ fn without_directives(value: &Value) -> Option<Value> {
 
 fn retain_keys(map: &mut Map, patch: &Map) -> Result<(), Status> {
     let Some(list) = patch.get(RETAIN_KEYS) else { return Ok(()) };
-    let invalid_format = || Status::bad_request("invalid patch format of retainKeys");
+    let invalid_format = || Status::bad_request("$retainKeys must be a list that names every field of its patch");
     let retained_keys: HashSet<&str> =
         list.as_array().ok_or_else(invalid_format)?.iter().filter_map(Value::as_str).collect();
     let is_unlisted = |(key, value): (&String, &Value)| {
@@ -178,7 +178,7 @@ fn retain_keys(map: &mut Map, patch: &Map) -> Result<(), Status> {
 
 fn delete_from(map: &mut Map, list: &str, deleted: &Value) -> Result<(), Status> {
     let Some(deleted) = deleted.as_array() else {
-        return Err(Status::bad_request("invalid patch format of primitive list"));
+        return Err(Status::bad_request("$deleteFromPrimitiveList must be a list"));
     };
     if let Some(Value::Array(current)) = map.get_mut(list) {
         let deleted: HashSet<&Value> = deleted.iter().collect();
@@ -210,7 +210,9 @@ fn merge_list(current: &[Value], patch: &[Value], shape: Option<&Shape>) -> Resu
             let mut positions: HashMap<Value, usize> =
                 merged.iter().enumerate().rev().filter_map(key_and_index).collect();
             for part in patch.iter().filter(|item| item.get(DIRECTIVE).is_none()) {
-                let part_map = part.as_object().ok_or_else(|| Status::generic("lists of lists are not supported"))?;
+                let part_map = part
+                    .as_object()
+                    .ok_or_else(|| Status::generic("a list that is merged by key can hold only objects"))?;
                 let id = key_of(part, key)?;
                 patch_order.push(id.clone());
                 let index = *positions.entry(id).or_insert(merged.len());
@@ -248,7 +250,7 @@ fn merge_ordered(
     order: &Value,
     schema: MemberSchema,
 ) -> Result<(), Status> {
-    let invalid_order = || Status::bad_request("invalid patch format of setElementOrder list");
+    let invalid_order = || Status::bad_request("$setElementOrder must be a list that fits the patched one");
     let order = order.as_array().ok_or_else(invalid_order)?;
 
     let shape = schema.member(list);
@@ -292,7 +294,7 @@ fn out_of_order(patch: Option<&Vec<Value>>, order: &[Value], list: &str) -> Stat
 
 fn key_of(item: &Value, key: &str) -> Result<Value, Status> {
     item.get(key).cloned().ok_or_else(|| {
-        Status::generic(format!("map: {item} does not contain declared merge key: {}", go_quote(key).trim_matches('"')))
+        Status::generic(format!("the list item {item} lacks its merge key {}", go_quote(key).trim_matches('"')))
     })
 }
 

@@ -306,7 +306,7 @@ fn base64_error(text: &str) -> Option<String> {
     let is_base64 = |character: char| character.is_ascii_alphanumeric() || matches!(character, '+' | '/' | '=');
     let data_end = unwrapped.trim_end_matches('=').len().max(unwrapped.len() / 4 * 4);
     let offset = unwrapped.find(|character| !is_base64(character)).unwrap_or(data_end);
-    Some(format!("illegal base64 data at input byte {offset}"))
+    Some(format!("byte {offset} is not base64"))
 }
 
 fn time_error(text: &str, has_microseconds: bool) -> Option<String> {

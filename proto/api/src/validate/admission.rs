@@ -57,7 +57,7 @@ pub(crate) fn validating(errors: &mut Errors, object: &Value) {
     let annotations = list(spec, "auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         for key in ["validations", "auditAnnotations"] {
-            let detail = "validations or auditAnnotations must contain at least one item";
+            let detail = "list one or more validations or auditAnnotations";
             errors.push(FieldError::required(path.child(key), detail));
         }
     }
@@ -66,7 +66,7 @@ pub(crate) fn validating(errors: &mut Errors, object: &Value) {
     }
 
     if annotations.len() > ANNOTATIONS_MAX {
-        let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
+        let detail = format!("can have at most {ANNOTATIONS_MAX} entries");
         errors.push(FieldError::invalid(path.child("auditAnnotations"), annotations.to_vec(), detail));
     }
 
@@ -108,7 +108,7 @@ pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
 
     let mutations = list(spec, "mutations");
     if mutations.is_empty() {
-        errors.push(FieldError::required(path.child("mutations"), "mutations must contain at least one item"));
+        errors.push(FieldError::required(path.child("mutations"), "list one or more mutations"));
     }
     for (i, mutation) in mutations.iter().enumerate() {
         let mutation_path = path.child("mutations").index(i);
@@ -123,13 +123,13 @@ pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
 
         let patch_type = text(mutation, "patchType");
         if some(mutation, other_field).is_some() {
-            let detail = format!("must not be specified when patchType is {patch_type}");
+            let detail = format!("does not apply to the patchType {patch_type}");
             errors.push(FieldError::invalid(mutation_path.child(other_field), mutation[other_field].clone(), detail));
         }
         let Some(patch) = some(mutation, patch_field) else {
             errors.push(FieldError::required(
                 mutation_path.child(patch_field),
-                format!("must be specified when patchType is {patch_type}"),
+                format!("the patchType {patch_type} needs it"),
             ));
             continue;
         };
@@ -197,7 +197,7 @@ fn param_kind(errors: &mut Errors, kind: &Value, path: &Path) {
         let kind_name = text(kind, "kind");
         let problems = names::dns1035_label(&kind_name.to_lowercase());
         if !problems.is_empty() {
-            let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+            let detail = format!("is not a valid name, even in lower case: {}", problems.join(","));
             errors.push(FieldError::invalid(path.child("kind"), kind_name, detail));
         }
     }
@@ -235,7 +235,7 @@ pub(crate) fn resource_rule(errors: &mut Errors, rule: &Value, path: &Path) {
         errors.push(FieldError::required(path.child("operations"), ""));
     }
     if operations.len() > 1 && operations.iter().any(|operation| operation == "*") {
-        let detail = "if '*' is present, must not specify other operations";
+        let detail = "'*' covers all operations, so it must stand alone";
         errors.push(FieldError::invalid(path.child("operations"), operations.to_vec(), detail));
     }
     for (i, operation) in operations.iter().enumerate() {
@@ -253,7 +253,7 @@ pub(crate) fn resource_rule(errors: &mut Errors, rule: &Value, path: &Path) {
         }
         if key != "resources" && values.len() > 1 && values.iter().any(|entry| entry == "*") {
             let noun = if key == "apiGroups" { "API groups" } else { "API versions" };
-            let detail = format!("if '*' is present, must not specify other {noun}");
+            let detail = format!("'*' covers all {noun}, so it must stand alone");
             errors.push(FieldError::invalid(&list_path, values.to_vec(), detail));
         }
         for (i, _) in values.iter().enumerate().filter(|(_, entry)| key != "apiGroups" && *entry == "") {
@@ -273,7 +273,7 @@ fn wildcards(errors: &mut Errors, resources: &[Value], path: &Path) {
         let Some((parent, subresource)) = resource.split_once('/') else { continue };
         for covering in [format!("{parent}/*"), format!("*/{subresource}")] {
             if seen.contains(covering.as_str()) {
-                let detail = format!("if '{covering}' is present, must not specify {resource}");
+                let detail = format!("'{covering}' already covers {resource}");
                 errors.push(FieldError::invalid(path.index(i), *resource, detail));
             }
         }
@@ -281,14 +281,14 @@ fn wildcards(errors: &mut Errors, resources: &[Value], path: &Path) {
     }
 
     if names.len() > 1 && names.contains(&"*/*") {
-        let detail = "if '*/*' is present, must not specify other resources";
+        let detail = "'*/*' covers all resources, so it must stand alone";
         errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
 
     // Upstream checks only the last resource without a subresource.
     let last = names.iter().rfind(|entry| !entry.is_empty() && !entry.contains('/'));
     if names.contains(&"*") && last.is_some_and(|entry| *entry != "*") {
-        let detail = "if '*' is present, must not specify other resources without subresources";
+        let detail = "'*' covers all resources, so only subresources can stand beside it";
         errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
 }
@@ -354,7 +354,7 @@ fn validation(errors: &mut Errors, validation: &Value, declarations: &Declaratio
     match text(validation, "messageExpression") {
         "" => {}
         blank if blank.trim().is_empty() => {
-            let detail = "must be non-empty if specified";
+            let detail = "has only white space; write a text or leave it out";
             errors.push(FieldError::invalid(path.child("messageExpression"), blank, detail));
         }
         source => {
@@ -366,9 +366,13 @@ fn validation(errors: &mut Errors, validation: &Value, declarations: &Declaratio
 
     let message = text(validation, "message");
     if !message.is_empty() && message.trim().is_empty() {
-        errors.push(FieldError::invalid(path.child("message"), message, "message must be non-empty if specified"));
+        errors.push(FieldError::invalid(
+            path.child("message"),
+            message,
+            "has only white space; write a text or leave it out",
+        ));
     } else if message.trim().contains(['\n', '\r']) {
-        errors.push(FieldError::invalid(path.child("message"), message, "message must not contain line breaks"));
+        errors.push(FieldError::invalid(path.child("message"), message, "must be a single line"));
     }
     one_of_if_set(errors, validation, "reason", path, &REASONS);
 }
@@ -418,10 +422,10 @@ fn param_ref(errors: &mut Errors, param: &Value, path: &Path) {
 
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
-            let detail = "name and selector are mutually exclusive";
+            let detail = "set name or selector, not both";
             errors.extend(["name", "selector"].map(|key| FieldError::forbidden(path.child(key), detail)));
         }
-        (true, None) => errors.push(FieldError::required(path, "one of name or selector must be specified")),
+        (true, None) => errors.push(FieldError::required(path, "set name or selector")),
         _ => {}
     }
 
@@ -443,10 +447,10 @@ fn actions(errors: &mut Errors, actions: &[Value], path: &Path) {
     }
 
     if seen.contains("Deny") && seen.contains("Warn") {
-        let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
+        let detail = "set Deny or Warn, not both: a denial already shows the message";
         errors.push(FieldError::invalid(path, actions.to_vec(), detail));
     }
     if actions.is_empty() {
-        errors.push(FieldError::required(path, "at least one validation action is required"));
+        errors.push(FieldError::required(path, "list one or more actions"));
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn all(errors: &mut Errors, object: &Value) {
     }
 
     if group.is_empty() && version != "v1" {
-        let detail = "only v1 may have an empty group and it better be legacy kube";
+        let detail = "can be empty only for the core API, v1";
         errors.push(FieldError::required(path.child("group"), detail));
     }
     if !group.is_empty() {
@@ -34,11 +34,7 @@ pub(crate) fn all(errors: &mut Errors, object: &Value) {
     for (key, max) in [("groupPriorityMinimum", GROUP_PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)] {
         let priority = int(&spec, key).unwrap_or_default();
         if !(1..=max).contains(&priority) {
-            errors.push(FieldError::invalid(
-                path.child(key),
-                priority,
-                format!("must be positive and less than {max}"),
-            ));
+            errors.push(FieldError::invalid(path.child(key), priority, format!("must be above 0 and below {max}")));
         }
     }
 
@@ -55,11 +51,11 @@ fn ca_bundle_len(spec: &Value) -> usize {
 
 fn local(errors: &mut Errors, spec: &Value, path: &Path) {
     if let bytes @ 1.. = ca_bundle_len(spec) {
-        let detail = "local APIServices may not have a caBundle";
+        let detail = "applies only with a service";
         errors.push(FieldError::invalid(path.child("caBundle"), format!("{bytes} bytes"), detail));
     }
     if flag(spec, "insecureSkipTLSVerify") {
-        let detail = "local APIServices may not have insecureSkipTLSVerify";
+        let detail = "applies only with a service";
         errors.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
     }
 }
@@ -80,7 +76,7 @@ fn remote(errors: &mut Errors, spec: &Value, service: &Value, path: &Path) {
     }
 
     if flag(spec, "insecureSkipTLSVerify") && ca_bundle_len(spec) > 0 {
-        let detail = "may not be true if caBundle is present";
+        let detail = "contradicts caBundle; remove one of them";
         errors.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
     }
 }

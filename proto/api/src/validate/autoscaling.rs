@@ -31,13 +31,13 @@ pub(crate) fn autoscaler(errors: &mut Errors, object: &Value) {
     let min = int(spec, "minReplicas");
     let max = int(spec, "maxReplicas").unwrap_or(0);
     if let Some(min) = min.filter(|min| *min < 1) {
-        errors.push(FieldError::invalid(path.child("minReplicas"), min, "must be greater than or equal to 1"));
+        errors.push(FieldError::invalid(path.child("minReplicas"), min, "must be at least 1"));
     }
     if max < 1 {
         errors.push(FieldError::invalid(path.child("maxReplicas"), max, "must be greater than 0"));
     }
     if min.is_some_and(|min| max < min) {
-        let detail = "must be greater than or equal to `minReplicas`";
+        let detail = "must be at least `minReplicas`";
         errors.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
     }
 
@@ -49,13 +49,13 @@ pub(crate) fn autoscaler(errors: &mut Errors, object: &Value) {
         errors.push(FieldError::invalid(
             api_version_path,
             text(target, "apiVersion"),
-            "apiVersion must specify API group",
+            "must have the form GROUP/VERSION for this kind",
         ));
     }
 
     let supports_scale_to_zero = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
     if min == Some(0) && !list(spec, "metrics").iter().any(supports_scale_to_zero) {
-        let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+        let detail = "minReplicas of 0 needs a metric of the type Object or External";
         errors.push(FieldError::forbidden(path.child("metrics"), detail));
     }
     for (i, metric) in list(spec, "metrics").iter().enumerate() {
@@ -86,7 +86,7 @@ fn reference(errors: &mut Errors, object_ref: Option<&Value>, path: &Path) {
 fn source(errors: &mut Errors, metric: &Value, path: &Path) {
     let kind = text(metric, "type");
     if kind.is_empty() {
-        errors.push(FieldError::required(path.child("type"), "must specify a metric source type"));
+        errors.push(FieldError::required(path.child("type"), "name the type of the metric"));
     }
     let source_type = SOURCES.iter().find(|(name, _)| *name == kind);
     if source_type.is_none() {
@@ -102,10 +102,10 @@ fn source(errors: &mut Errors, metric: &Value, path: &Path) {
         metric_source(errors, first, &metric[first], &path.child(first));
     }
     if let Some(missing) = expected_field.filter(|field| !present_fields.contains(field)) {
-        errors.push(FieldError::required(path.child(missing), "must populate information for the given metric source"));
+        errors.push(FieldError::required(path.child(missing), "the metric's type needs this field"));
     }
     for other in present_fields.iter().filter(|key| present_fields.len() > 1 && Some(**key) != expected_field) {
-        errors.push(FieldError::forbidden(path.child(other), "must populate the given metric source only"));
+        errors.push(FieldError::forbidden(path.child(other), "belongs to another type of metric"));
     }
 }
 
@@ -119,7 +119,7 @@ fn metric_source(errors: &mut Errors, field: &str, source: &Value, path: &Path) 
     }
     let is_resource = matches!(field, "resource" | "containerResource");
     if is_resource && text(source, "name").is_empty() {
-        errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
+        errors.push(FieldError::required(path.child("name"), "name a resource, such as cpu"));
     }
     if field == "containerResource" {
         formatted_or_empty(errors, source, "container", path, names::dns1123_label);
@@ -132,7 +132,7 @@ fn metric_source(errors: &mut Errors, field: &str, source: &Value, path: &Path) 
         let metric = source.get("metric").unwrap_or(&Value::Null);
         let metric_path = path.child("metric");
         match text(metric, "name") {
-            "" => errors.push(FieldError::required(metric_path.child("name"), "must specify a metric name")),
+            "" => errors.push(FieldError::required(metric_path.child("name"), "name the metric")),
             name => invalid_all(errors, &metric_path.child("name"), name, names::path_segment(name)),
         }
     }
@@ -146,26 +146,24 @@ fn metric_source(errors: &mut Errors, field: &str, source: &Value, path: &Path) 
     let has_utilization = is_set("averageUtilization");
 
     let missing = match field {
-        "object" if !has_value && !has_average => {
-            Some(("averageValue", "must set either a target value or averageValue"))
-        }
+        "object" if !has_value && !has_average => Some(("averageValue", "the target needs a value or an averageValue")),
         "external" if !has_value && !has_average => {
-            Some(("averageValue", "must set either a target value for metric or a per-pod target"))
+            Some(("averageValue", "the target needs a value or an averageValue"))
         }
-        "pods" if !has_average => Some(("averageValue", "must specify a positive target averageValue")),
+        "pods" if !has_average => Some(("averageValue", "the target needs an averageValue above 0")),
         _ if is_resource && !has_average && !has_utilization => {
-            Some(("averageUtilization", "must set either a target raw value or a target utilization"))
+            Some(("averageUtilization", "the target needs an averageValue or an averageUtilization"))
         }
         _ => None,
     };
     errors.extend(missing.map(|(key, detail)| FieldError::required(target_path.child(key), detail)));
 
     if field == "external" && has_value && has_average {
-        let detail = "may not set both a target value for metric and a per-pod target";
+        let detail = "set value or averageValue, not both";
         errors.push(FieldError::forbidden(target_path.child("value"), detail));
     }
     if is_resource && has_average && has_utilization {
-        let detail = "may not set both a target raw value and a target utilization";
+        let detail = "set averageValue or averageUtilization, not both";
         errors.push(FieldError::forbidden(target_path.child("averageValue"), detail));
     }
 }
@@ -173,10 +171,10 @@ fn metric_source(errors: &mut Errors, field: &str, source: &Value, path: &Path) 
 fn metric_target(errors: &mut Errors, target: &Value, path: &Path) {
     let kind = text(target, "type");
     if kind.is_empty() {
-        errors.push(FieldError::required(path.child("type"), "must specify a metric target type"));
+        errors.push(FieldError::required(path.child("type"), "name the type of the target"));
     }
     if !["Utilization", "Value", "AverageValue"].contains(&kind) {
-        let detail = "must be either Utilization, Value, or AverageValue";
+        let detail = "the types are Utilization, Value and AverageValue";
         errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
 
@@ -196,7 +194,7 @@ fn scaling(errors: &mut Errors, rules: &Value, path: &Path) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
         let window_path = path.child("stabilizationWindowSeconds");
         if window < 0 {
-            errors.push(FieldError::invalid(&window_path, window, "must be greater than or equal to zero"));
+            errors.push(FieldError::invalid(&window_path, window, "cannot be negative"));
         }
         if window > WINDOW_MAX_S {
             errors.push(FieldError::invalid(
@@ -213,7 +211,7 @@ fn scaling(errors: &mut Errors, rules: &Value, path: &Path) {
 
     let policies = list(rules, "policies");
     if policies.is_empty() {
-        errors.push(FieldError::required(path.child("policies"), "must specify at least one Policy"));
+        errors.push(FieldError::required(path.child("policies"), "list one or more policies"));
     }
     for (i, policy) in policies.iter().enumerate() {
         let policy_path = path.child("policies").index(i);
@@ -262,11 +260,11 @@ mod tests {
     #[test]
     fn validates_replica_bounds() {
         check(json!({}), &[]);
-        let min_too_low = "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1";
-        let zero = "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas";
+        let min_too_low = "spec.minReplicas: Invalid value: 0: must be at least 1";
+        let zero = "spec.metrics: Forbidden: minReplicas of 0 needs a metric of the type Object or External";
         check(json!({"minReplicas": 0}), &[min_too_low, zero]);
 
-        let max_too_low = "spec.maxReplicas: Invalid value: 2: must be greater than or equal to `minReplicas`";
+        let max_too_low = "spec.maxReplicas: Invalid value: 2: must be at least `minReplicas`";
         check(json!({"minReplicas": 3, "maxReplicas": 2}), &[max_too_low]);
     }
 
@@ -276,10 +274,10 @@ mod tests {
         check(with_metric("Resource", "resource", json!({"name": "cpu", "target": half_utilization})), &[]);
 
         let path = "spec.metrics[0]";
-        let missing = format!("{path}.resource: Required value: must populate information for the given metric source");
+        let missing = format!("{path}.resource: Required value: the metric's type needs this field");
         check(json!({"metrics": [{"type": "Resource"}]}), &[&missing]);
 
-        let extra_source = format!("{path}.pods: Forbidden: must populate the given metric source only");
+        let extra_source = format!("{path}.pods: Forbidden: belongs to another type of metric");
         let source = json!({"metric": {"name": "a"}, "target": {"type": "AverageValue", "averageValue": "1"}});
         check(json!({"metrics": [{"type": "Resource", "resource": {}, "pods": source}]}), &[&extra_source]);
 
@@ -288,7 +286,7 @@ mod tests {
         check(with_metric("Resource", "resource", json!({"name": "cpu", "target": zero_utilization})), &[&zero]);
 
         let no_target_value = format!(
-            "{path}.resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization"
+            "{path}.resource.target.averageUtilization: Required value: the target needs an averageValue or an averageUtilization"
         );
         check(
             with_metric("Resource", "resource", json!({"name": "cpu", "target": {"type": "Utilization"}})),
@@ -315,7 +313,7 @@ mod tests {
         check(scale_up(json!({"policies": valid_policies})), &[]);
 
         let path = "spec.behavior.scaleUp";
-        let no_policies = format!("{path}.policies: Required value: must specify at least one Policy");
+        let no_policies = format!("{path}.policies: Required value: list one or more policies");
         check(scale_up(json!({"policies": []})), &[&no_policies]);
 
         let window_too_long =

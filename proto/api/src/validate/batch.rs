@@ -181,7 +181,7 @@ fn completion(errors: &mut Errors, spec: &Value, path: &Path) {
     if let (Some(max_failed), Some(completions)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
         && max_failed > completions
     {
-        let detail = "must be less than or equal to completions";
+        let detail = "must be at most completions";
         errors.push(FieldError::invalid(path.child("maxFailedIndexes"), max_failed, detail));
     }
 
@@ -189,7 +189,7 @@ fn completion(errors: &mut Errors, spec: &Value, path: &Path) {
     let is_large = int(spec, "completions").is_some_and(|completions| completions > PARALLELISM_MAX)
         && some(spec, "backoffLimitPerIndex").is_some();
     if is_large && some(spec, "maxFailedIndexes").is_none() {
-        let detail = format!("must be specified when completions is above {PARALLELISM_MAX}");
+        let detail = format!("a Job with more than {PARALLELISM_MAX} completions needs it");
         errors.push(FieldError::required(path.child("maxFailedIndexes"), detail));
     }
 
@@ -229,7 +229,7 @@ fn failure_rule(errors: &mut Errors, spec: &Value, rule: &Value, containers: &[&
     if action.is_empty() {
         errors.push(FieldError::required(action_path, format!("valid values: {ACTIONS:?}")));
     } else if action == "FailIndex" && some(spec, "backoffLimitPerIndex").is_none() {
-        errors.push(FieldError::invalid(action_path, action, "requires the backoffLimitPerIndex to be set"));
+        errors.push(FieldError::invalid(action_path, action, "works only with backoffLimitPerIndex"));
     } else if !ACTIONS.contains(&action) {
         errors.push(FieldError::not_supported(action_path, action, &ACTIONS));
     }
@@ -253,7 +253,7 @@ fn failure_rule(errors: &mut Errors, spec: &Value, rule: &Value, containers: &[&
 
     match (codes.is_some(), conditions.is_empty()) {
         (true, false) => {
-            let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
+            let detail = "set onExitCodes or onPodConditions, not both";
             errors.push(FieldError::invalid_without_value(path, detail));
         }
         (false, true) => {
@@ -269,14 +269,14 @@ fn exit_codes(errors: &mut Errors, codes: &Value, containers: &[&str], path: &Pa
     if let Some(name) = some(codes, "containerName").and_then(Value::as_str)
         && !containers.contains(&name)
     {
-        let detail = "must be one of the container or initContainer names in the pod template";
+        let detail = "the pod template has no container of this name";
         errors.push(FieldError::invalid(path.child("containerName"), name, detail));
     }
 
     let values: Vec<i64> = list(codes, "values").iter().filter_map(Value::as_i64).collect();
     let values_path = path.child("values");
     if values.is_empty() {
-        errors.push(FieldError::invalid(&values_path, shown(codes, "values"), "at least one value is required"));
+        errors.push(FieldError::invalid(&values_path, shown(codes, "values"), "list one or more exit codes"));
     } else if values.len() > EXIT_CODES_MAX {
         errors.push(FieldError::too_many(&values_path, values.len(), EXIT_CODES_MAX));
     }
@@ -299,7 +299,7 @@ fn success_policy(errors: &mut Errors, spec: &Value, policy: &Value, path: &Path
     let rules = list(policy, "rules");
     let rules_path = path.child("rules");
     if rules.is_empty() {
-        let detail = "at least one rules must be specified when the successPolicy is specified";
+        let detail = "a successPolicy needs one or more rules";
         errors.push(FieldError::required(&rules_path, detail));
     } else if rules.len() > RULES_MAX {
         errors.push(FieldError::too_many(&rules_path, rules.len(), RULES_MAX));
@@ -311,7 +311,7 @@ fn success_policy(errors: &mut Errors, spec: &Value, policy: &Value, path: &Path
         let indexes = some(rule, "succeededIndexes").and_then(Value::as_str);
         let count = int(rule, "succeededCount");
         if indexes.is_none() && count.is_none() {
-            let detail = "at least one of succeededCount or succeededIndexes must be specified";
+            let detail = "set succeededCount, succeededIndexes or both";
             errors.push(FieldError::required(&rule_path, detail));
         }
 
@@ -348,7 +348,7 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
     let mut ranges = Vec::new();
     let mut previous_end = None;
     let parse_index = |part: &str| {
-        let index: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
+        let index: i64 = part.parse().map_err(|_| format!("the index {part:?} is not a whole number"))?;
         if index >= completions { Err(format!("too large index: {part:?}")) } else { Ok(index) }
     };
     let check_increasing = |previous: Option<i64>, current: i64| match previous {
@@ -361,10 +361,7 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
     for interval in text.split(',').filter(|_| !text.is_empty()) {
         let parts: Vec<&str> = interval.split('-').collect();
         if parts.len() > 2 {
-            return Err(format!(
-                "the fragment {interval:?} violates the requirement that an index interval can have at most two parts \
-                 separated by '-'"
-            ));
+            return Err(format!("{interval:?} is neither an index nor a range such as 1-3"));
         }
 
         let first = parse_index(parts[0])?;
@@ -445,7 +442,7 @@ pub(crate) fn cron_job(errors: &mut Errors, object: &Value) {
     if required(errors, spec, "schedule", &path) {
         let schedule = text(spec, "schedule");
         if schedule.contains("TZ") {
-            let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
+            let detail = "move the time zone from the schedule to spec.timeZone";
             errors.push(FieldError::invalid(path.child("schedule"), schedule, detail));
         } else if let Err(error) = Schedule::read(schedule) {
             errors.push(FieldError::invalid(path.child("schedule"), schedule, error));
@@ -477,10 +474,10 @@ pub(crate) fn cron_job(errors: &mut Errors, object: &Value) {
 fn time_zone(errors: &mut Errors, spec: &Value, path: &Path) {
     let Some(zone) = some(spec, "timeZone").and_then(Value::as_str) else { return };
     let detail = match zone {
-        "" => "timeZone must be nil or non-empty string".to_owned(),
+        "" => "name a time zone, or leave the field out".to_owned(),
         // The local time zone could differ between servers.
         zone if zone.eq_ignore_ascii_case("local") => {
-            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_owned()
+            "name a zone of the IANA database, such as Europe/Berlin".to_owned()
         }
         zone if TimeZone::get(zone).is_err() => format!("unknown time zone {zone}"),
         _ => return,

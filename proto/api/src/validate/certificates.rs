@@ -41,7 +41,7 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval:
             errors.push(FieldError::duplicate(condition_path.child("type"), kind));
         }
         if kind == "Denied" && is_approved {
-            let detail = "Approved and Denied conditions are mutually exclusive";
+            let detail = "a request cannot be both Approved and Denied";
             errors.push(FieldError::invalid(condition_path.child("type"), kind, detail));
         }
     }
@@ -86,11 +86,11 @@ fn certificates(errors: &mut Errors, encoded: &str, path: &Path) {
     let block_labels: Vec<&str> = labels.collect();
 
     if let Some(other) = block_labels.iter().find(|label| **label != "CERTIFICATE") {
-        let detail = format!("only CERTIFICATE PEM blocks are allowed, found {other:?}");
+        let detail = format!("has a PEM block of the type {other:?} instead of CERTIFICATE");
         errors.push(FieldError::invalid_without_value(path, detail));
     }
     if block_labels.is_empty() {
-        errors.push(FieldError::invalid_without_value(path, "must contain at least one CERTIFICATE PEM block"));
+        errors.push(FieldError::invalid_without_value(path, "has no certificate in PEM format"));
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
         let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
         check(&block("CERTIFICATE"), &[]);
         check(&block("CERTIFICATE").repeat(2), &[]);
-        check("x", &["must contain at least one CERTIFICATE PEM block"]);
-        check(&block("PRIVATE KEY"), &["only CERTIFICATE PEM blocks are allowed, found \"PRIVATE KEY\""]);
+        check("x", &["has no certificate in PEM format"]);
+        check(&block("PRIVATE KEY"), &["has a PEM block of the type \"PRIVATE KEY\" instead of CERTIFICATE"]);
     }
 }

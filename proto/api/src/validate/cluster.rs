@@ -23,7 +23,7 @@ pub(crate) fn node(errors: &mut Errors, object: &Value) {
     let families: HashSet<bool> =
         strings(spec, "podCIDRs").filter(|cidr| cidr.contains('/')).map(|cidr| cidr.contains(':')).collect();
     if list(spec, "podCIDRs").len() > families.len().max(1) {
-        let detail = "may specify no more than one CIDR for each IP family";
+        let detail = "can have one IPv4 and one IPv6 range at most";
         errors.push(FieldError::invalid(cidrs_path, shown(spec, "podCIDRs"), detail));
     }
 
@@ -127,7 +127,7 @@ pub(crate) fn config_map(errors: &mut Errors, object: &Value) {
 
     let mut size = data_keys(errors, object, "data");
     for key in duplicates {
-        let detail = "duplicate of key present in binaryData";
+        let detail = "binaryData has the same key";
         errors.push(FieldError::invalid(Path::new("data").key(key), key.clone(), detail));
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn slice(errors: &mut Errors, object: &Value) {
 
     nodes(errors, spec, &NODE_FIELDS, &path);
     if some(spec, "nodeSelector").is_some_and(|selector| list(selector, "nodeSelectorTerms").len() > 1) {
-        let detail = "must have exactly one node selector term";
+        let detail = "needs one term, and no more";
         errors.push(FieldError::invalid_without_value(path.child("nodeSelector.nodeSelectorTerms"), detail));
     }
 
@@ -75,7 +75,7 @@ fn nodes(errors: &mut Errors, parent: &Value, keys: &[&str], path: &Path) {
     match count {
         0 => errors.push(FieldError::required(path, detail())),
         1 => {}
-        _ => errors.push(FieldError::invalid(path, Value::Null, format!("{}, but multiple fields are set", detail()))),
+        _ => errors.push(FieldError::invalid(path, Value::Null, format!("{}; remove the others", detail()))),
     }
 
     formatted_or_empty(errors, parent, "nodeName", path, names::dns1123_subdomain);
@@ -113,7 +113,7 @@ fn device(errors: &mut Errors, device: &Value, path: &Path) {
 
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > ITEMS_MAX {
-        let detail = format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}");
+        let detail = format!("attributes and capacities together are limited to {ITEMS_MAX}");
         errors.push(FieldError::invalid(path, count, detail));
     }
 
@@ -145,7 +145,7 @@ fn device(errors: &mut Errors, device: &Value, path: &Path) {
 
 fn attribute(errors: &mut Errors, attribute: &Value, path: &Path) {
     if attribute.as_object().is_none_or(|values| values.len() != 1) {
-        errors.push(FieldError::invalid(path, attribute.clone(), "exactly one value must be specified"));
+        errors.push(FieldError::invalid(path, attribute.clone(), "needs one value, and no more"));
     }
     for key in ["string", "version"] {
         max_bytes(errors, attribute, key, path, VALUE_BYTES_MAX);
@@ -154,7 +154,7 @@ fn attribute(errors: &mut Errors, attribute: &Value, path: &Path) {
         if crate::cel::is_version(version) {
             Vec::new()
         } else {
-            vec!["must be a string compatible with semver.org spec 2.0.0".into()]
+            vec!["must be a semantic version, such as 1.2.3".into()]
         }
     });
 }
@@ -205,7 +205,7 @@ mod tests {
 
         check(slice, slice_with(json!({"devices": [{"name": "a"}, {"name": "b"}]})), &[]);
         check(slice, slice_with(json!({"devices": [{"name": "a"}, {"name": "a"}]})), &["devices[1]: Duplicate value"]);
-        check(slice, slice_with(json!({"allNodes": true})), &["but multiple fields are set"]);
+        check(slice, slice_with(json!({"allNodes": true})), &["remove the others"]);
         check(slice, slice_with(json!({"nodeName": null})), &["spec: Required value: exactly one of"]);
         check(slice, slice_with(json!({"pool": {"name": "p"}})), &["resourceSliceCount: Invalid value: 0"]);
     }

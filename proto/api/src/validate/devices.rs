@@ -104,7 +104,7 @@ fn document(errors: &mut Errors, parent: &Value, key: &str, path: &Path) {
     match some(parent, key) {
         None => errors.push(FieldError::required(path.child(key), "")),
         Some(value) if !value.is_object() => {
-            errors.push(FieldError::invalid_without_value(path.child(key), "must be a valid JSON object"))
+            errors.push(FieldError::invalid_without_value(path.child(key), "is not a JSON object"))
         }
         Some(value) if value.to_string().len() > DOCUMENT_BYTES_MAX => {
             errors.push(FieldError::too_long(path.child(key), DOCUMENT_BYTES_MAX))
@@ -142,7 +142,7 @@ fn device_request(errors: &mut Errors, request: &Value, path: &Path) {
         formatted_or_empty(errors, toleration, "key", &toleration_path, names::qualified_name);
         match text(toleration, "operator") {
             "Exists" if !text(toleration, "value").is_empty() => {
-                let detail = "must be empty for operator `Exists`";
+                let detail = "the operator `Exists` takes no value";
                 errors.push(FieldError::invalid(toleration_path.child("value"), text(toleration, "value"), detail));
             }
             "Equal" => formatted(errors, toleration, "value", &toleration_path, names::label_value),
@@ -167,8 +167,7 @@ fn request_reference(errors: &mut Errors, name: &str, claim_requests: &Requests<
         .get(request)
         .is_some_and(|subrequests| alternative.is_none_or(|subrequest| subrequests.contains(subrequest)));
     if !is_known {
-        let detail =
-            "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+        let detail = "must name one of the claim's requests, as REQUEST or REQUEST/SUBREQUEST";
         errors.push(FieldError::invalid(path, name, detail));
     }
 }
@@ -187,14 +186,12 @@ fn devices(errors: &mut Errors, spec: &Value, path: &Path) {
     let claim = field(spec, "devices");
     let devices_path = path.child("devices");
     for (request, request_path) in named(errors, claim, "requests", ITEMS_MAX, &devices_path) {
-        let detail = "exactly one of `exactly` or `firstAvailable` is required";
+        let detail = "set `exactly` or `firstAvailable`";
         match (some(request, "exactly"), list(request, "firstAvailable")) {
             (None, []) => errors.push(FieldError::required(&request_path, detail)),
-            (Some(_), [_, ..]) => errors.push(FieldError::invalid(
-                &request_path,
-                Value::Null,
-                format!("{detail}, but multiple fields are set"),
-            )),
+            (Some(_), [_, ..]) => {
+                errors.push(FieldError::invalid(&request_path, Value::Null, format!("{detail}, not both")))
+            }
             _ => {}
         }
         for (alternative, alternative_path) in named(errors, request, "firstAvailable", ALTERNATIVES_MAX, &request_path)
@@ -246,7 +243,7 @@ pub(crate) fn claim_status(errors: &mut Errors, new: &Value, old: &Value) {
 
     match (some(status, "allocation"), some(old_status, "allocation")) {
         (None, _) if !list(status, "reservedFor").is_empty() => {
-            let detail = "may not be specified when `allocated` is not set";
+            let detail = "applies only to an allocated claim";
             errors.push(FieldError::forbidden(path.child("reservedFor"), detail));
         }
         (Some(_), Some(_)) => immutable(errors, status, old_status, "allocation", &path),
@@ -264,7 +261,7 @@ pub(crate) fn claim_status(errors: &mut Errors, new: &Value, old: &Value) {
             errors.push(FieldError::invalid(
                 &device_path,
                 identity(device).join("/"),
-                "must be an allocated device in the claim",
+                "this device is not allocated to the claim",
             ));
         }
         if !seen.insert(identity(device)) {
@@ -351,7 +348,7 @@ pub(crate) fn class(errors: &mut Errors, object: &Value) {
         if super::pod::resources::is_extended(name) {
             Vec::new()
         } else {
-            vec!["must be a valid extended resource name".into()]
+            vec!["must name an extended resource, such as example.com/gpu".into()]
         }
     });
 }
@@ -393,11 +390,7 @@ mod tests {
             exactly(json!({"deviceClassName": "g", "selectors": [{}]})),
             &["selectors[0].cel: Required value"],
         );
-        check(
-            claim,
-            claim_with(json!({"requests": [{"name": "a"}]})),
-            &["exactly one of `exactly` or `firstAvailable`"],
-        );
+        check(claim, claim_with(json!({"requests": [{"name": "a"}]})), &["set `exactly` or `firstAvailable`"]);
 
         let first = json!({"name": "b", "deviceClassName": "g"});
         let requests = json!([{"name": "a", "firstAvailable": [first]}]);

@@ -35,7 +35,7 @@ pub(crate) fn driver(errors: &mut Errors, object: &Value) {
 
     one_of_if_set(errors, spec, "fsGroupPolicy", &path, &["File", "None", "ReadWriteOnceWithFSType"]);
     if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|seconds| *seconds < 10) {
-        let detail = "must be greater than or equal to 10 seconds";
+        let detail = "must be at least 10 seconds";
         errors.push(FieldError::invalid(path.child("nodeAllocatableUpdatePeriodSeconds"), seconds, detail));
     }
 
@@ -149,20 +149,17 @@ pub(crate) fn attachment(errors: &mut Errors, object: &Value) {
     let source = spec.get("source").unwrap_or(&Value::Null);
     let source_path = path.child("source");
     match (some(source, "persistentVolumeName").and_then(Value::as_str), some(source, "inlineVolumeSpec")) {
-        (Some(""), None) => errors.push(FieldError::required(
-            source_path.child("persistentVolumeName"),
-            "must specify non empty persistentVolumeName",
-        )),
+        (Some(""), None) => {
+            errors.push(FieldError::required(source_path.child("persistentVolumeName"), "name the PersistentVolume"))
+        }
         (Some(_), None) => {}
         (None, Some(volume)) => super::storage::inline_volume(errors, volume, &source_path.child("inlineVolumeSpec")),
-        (None, None) => errors.push(FieldError::required(
-            source_path,
-            "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
-        )),
-        (Some(_), Some(_)) => errors.push(FieldError::forbidden(
-            source_path,
-            "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
-        )),
+        (None, None) => {
+            errors.push(FieldError::required(source_path, "set inlineVolumeSpec or persistentVolumeName, not both"))
+        }
+        (Some(_), Some(_)) => {
+            errors.push(FieldError::forbidden(source_path, "set inlineVolumeSpec or persistentVolumeName, not both"))
+        }
     }
 
     let node = text(spec, "nodeName");
@@ -205,7 +202,7 @@ pub(crate) fn attributes_class(errors: &mut Errors, object: &Value) {
         invalid_all(errors, &root.child("driverName"), name, names::qualified_name(&name.to_lowercase()));
     }
     if meta::map_at(object, &["parameters"]).is_none_or(skiff_json::Map::is_empty) {
-        errors.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
+        errors.push(FieldError::required(root.child("parameters"), "list one or more parameters"));
     }
     super::storage::parameters(errors, object);
 }
@@ -295,8 +292,8 @@ mod tests {
     fn validates_attachments_classes_and_capacity() {
         let attachment_with = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
         check(attachment, attachment_with(json!({"persistentVolumeName": "v"})), &[]);
-        check(attachment, attachment_with(json!({})), &["must specify exactly one of inlineVolumeSpec"]);
-        check(attachment, attachment_with(json!({"persistentVolumeName": ""})), &["must specify non empty"]);
+        check(attachment, attachment_with(json!({})), &["set inlineVolumeSpec or"]);
+        check(attachment, attachment_with(json!({"persistentVolumeName": ""})), &["name the PersistentVolume"]);
         check_update(
             same_spec,
             attachment_with(json!({})),

@@ -32,7 +32,7 @@ fn check_mandatory(errors: &mut Errors, object: &Value, mandatory: &[Value], mut
     if mandatory.iter().any(|builtin| meta::name(builtin) == name && immutable_spec(builtin) != immutable_spec(object))
     {
         let exception = mutable_field.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
-        let detail = format!("spec of '{name}'{exception} must equal the fixed value");
+        let detail = format!("the spec of the built-in object '{name}'{exception} cannot change");
         errors.push(FieldError::invalid("spec", shown(object, "spec"), detail));
     }
 }
@@ -44,17 +44,13 @@ pub(crate) fn flow_schema(errors: &mut Errors, object: &Value) {
     let precedence = int(&spec, "matchingPrecedence").unwrap_or(0);
     let precedence_path = path.child("matchingPrecedence");
     if precedence <= 0 {
-        errors.push(FieldError::invalid(&precedence_path, precedence, "must be a positive value"));
+        errors.push(FieldError::invalid(&precedence_path, precedence, "must be above 0"));
     }
     if precedence > PRECEDENCE_MAX {
-        errors.push(FieldError::invalid(
-            &precedence_path,
-            precedence,
-            format!("must not be greater than {PRECEDENCE_MAX}"),
-        ));
+        errors.push(FieldError::invalid(&precedence_path, precedence, format!("must be at most {PRECEDENCE_MAX}")));
     }
     if precedence == 1 && meta::name(object) != "exempt" {
-        let detail = "only the schema named 'exempt' may have matchingPrecedence 1";
+        let detail = "1 is reserved for the FlowSchema 'exempt'";
         errors.push(FieldError::invalid(&precedence_path, precedence, detail));
     }
 
@@ -68,7 +64,7 @@ pub(crate) fn flow_schema(errors: &mut Errors, object: &Value) {
     let level = meta::str_at(&spec, &["priorityLevelConfiguration", "name"]);
     let level_name_path = path.child("priorityLevelConfiguration").child("name");
     match level {
-        "" => errors.push(FieldError::required(level_name_path, "must reference a priority level")),
+        "" => errors.push(FieldError::required(level_name_path, "name a PriorityLevelConfiguration")),
         level => invalid_all(errors, &level_name_path, level, names::dns1123_subdomain(level)),
     }
 
@@ -82,7 +78,7 @@ pub(crate) fn flow_schema(errors: &mut Errors, object: &Value) {
 fn policy_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let subjects = list(rule, "subjects");
     if subjects.is_empty() {
-        errors.push(FieldError::required(path.child("subjects"), "subjects must contain at least one value"));
+        errors.push(FieldError::required(path.child("subjects"), "list one or more subjects"));
     }
     for (i, entry) in subjects.iter().enumerate() {
         subject(errors, entry, &path.child("subjects").index(i));
@@ -91,7 +87,7 @@ fn policy_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let resources = list(rule, "resourceRules");
     let paths = list(rule, "nonResourceRules");
     if resources.is_empty() && paths.is_empty() {
-        let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
+        let detail = "a rule needs resourceRules, nonResourceRules or both";
         errors.push(FieldError::required(path, detail));
     }
     for (i, entry) in resources.iter().enumerate() {
@@ -113,7 +109,7 @@ fn subject(errors: &mut Errors, subject: &Value, path: &Path) {
     match some(subject, kind_field) {
         None => errors.push(FieldError::required(
             path.child(kind_field),
-            format!("{kind_field} is required when subject kind is '{kind}'"),
+            format!("a subject of the kind '{kind}' needs {kind_field}"),
         )),
         Some(details) => subject_name(errors, details, *kind_field == "serviceAccount", &path.child(kind_field)),
     }
@@ -122,7 +118,7 @@ fn subject(errors: &mut Errors, subject: &Value, path: &Path) {
     for index in [1, 2, 0] {
         let (other, field) = KINDS[index];
         if field != *kind_field && some(subject, field).is_some() {
-            let detail = format!("{field} is forbidden when subject kind is not '{other}'");
+            let detail = format!("{field} applies only to a subject of the kind '{other}'");
             errors.push(FieldError::forbidden(path.child(field), detail));
         }
     }
@@ -141,7 +137,7 @@ fn subject_name(errors: &mut Errors, subject: &Value, is_account: bool, path: &P
         invalid_all(errors, &path.child("name"), name, names::dns1123_subdomain(name));
     }
     match text(subject, "namespace") {
-        "" => errors.push(FieldError::required(path.child("namespace"), "must specify namespace for service account")),
+        "" => errors.push(FieldError::required(path.child("namespace"), "name the namespace of the service account")),
         namespace => invalid_all(errors, &path.child("namespace"), namespace, names::dns1123_label(namespace)),
     }
 }
@@ -152,7 +148,7 @@ fn wildcard(errors: &mut Errors, rule: &Value, key: &str, others: &str, path: &P
     let values = list(rule, key);
     let has_wildcard = values.iter().any(|entry| entry == "*");
     if has_wildcard && values.len() > 1 {
-        let detail = format!("if '*' is present, must not specify other {others}");
+        let detail = format!("'*' covers all {others}, so it must stand alone");
         errors.push(FieldError::invalid(path.child(key), json!(values), detail));
     }
     has_wildcard
@@ -182,12 +178,12 @@ fn resource_rule(errors: &mut Errors, rule: &Value, path: &Path) {
 
     let namespaces = list(rule, "namespaces");
     if namespaces.is_empty() && !flag(rule, "clusterScope") {
-        let detail = "resource rules that are not cluster scoped must supply at least one namespace";
+        let detail = "list one or more namespaces, or set clusterScope";
         errors.push(FieldError::required(path.child("namespaces"), detail));
     } else if !wildcard(errors, rule, "namespaces", "namespaces", path) {
         for (i, namespace) in namespaces.iter().enumerate() {
             let namespace = namespace.as_str().unwrap_or_default();
-            let intro = "each member of this list must be '*' or a DNS-1123 label; ";
+            let intro = "must be '*' or the name of a namespace: ";
             let problems = names::dns1123_label(namespace).into_iter().map(|problem| format!("{intro}{problem}"));
             invalid_all(errors, &path.child("namespaces").index(i), namespace, problems.collect());
         }
@@ -200,7 +196,7 @@ fn path_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let urls = list(rule, "nonResourceURLs");
     let key = "nonResourceURLs";
     if urls.is_empty() {
-        errors.push(FieldError::required(path.child(key), "nonResourceURLs must contain at least one value"));
+        errors.push(FieldError::required(path.child(key), "list one or more paths"));
     } else if !wildcard(errors, rule, key, "non-resource URLs", path) {
         for (i, url) in urls.iter().enumerate() {
             let url = url.as_str().unwrap_or_default();
@@ -218,9 +214,9 @@ fn path_problem(path: &str) -> Option<&'static str> {
         "/" => None,
         path if !path.starts_with('/') => Some("must start with slash"),
         path if path.contains(' ') => Some("must not contain white-space"),
-        path if path.contains("//") => Some("must not contain double slash"),
+        path if path.contains("//") => Some("cannot have spaces"),
         path if wildcard_count > 1 || wildcard_count == 1 && !path.ends_with("/*") => {
-            Some("wildcard can only do suffix matching")
+            Some("can have '*' only at its end, after a '/'")
         }
         _ => None,
     }
@@ -248,7 +244,7 @@ pub(crate) fn level(errors: &mut Errors, object: &Value) {
     let name = meta::name(object);
     let kind = text(&spec, "type");
     if (name == "exempt") != (kind == "Exempt") {
-        let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
+        let detail = "the level 'exempt', and no other, has the type 'Exempt'";
         errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
 
@@ -257,7 +253,7 @@ pub(crate) fn level(errors: &mut Errors, object: &Value) {
     match kind {
         "Exempt" => {
             if limited.is_some() {
-                errors.push(FieldError::forbidden(path.child("limited"), "must be nil if the type is not Limited"));
+                errors.push(FieldError::forbidden(path.child("limited"), "applies only to the type Limited"));
             }
             if let Some(exempt) = exempt {
                 shares(errors, exempt, &path.child("exempt"));
@@ -265,12 +261,10 @@ pub(crate) fn level(errors: &mut Errors, object: &Value) {
         }
         "Limited" => {
             if exempt.is_some() {
-                errors.push(FieldError::forbidden(path.child("exempt"), "must be nil if the type is Limited"));
+                errors.push(FieldError::forbidden(path.child("exempt"), "applies only to the type Exempt"));
             }
             match limited {
-                None => {
-                    errors.push(FieldError::required(path.child("limited"), "must not be empty when type is Limited"))
-                }
+                None => errors.push(FieldError::required(path.child("limited"), "the type Limited needs it")),
                 Some(limited) => check_limited(errors, limited, &path.child("limited")),
             }
         }
@@ -289,14 +283,14 @@ fn shares(errors: &mut Errors, spec: &Value, path: &Path) {
 
 fn nominal(errors: &mut Errors, spec: &Value, path: &Path) {
     if let Some(shares) = int(spec, "nominalConcurrencyShares").filter(|shares| *shares < 0) {
-        let detail = "must be a non-negative integer";
+        let detail = "cannot be negative";
         errors.push(FieldError::invalid(path.child("nominalConcurrencyShares"), shares, detail));
     }
 }
 
 fn lendable(errors: &mut Errors, spec: &Value, path: &Path) {
     if let Some(percent) = int(spec, "lendablePercent").filter(|percent| !(0..=100).contains(percent)) {
-        let detail = "must be between 0 and 100, inclusive";
+        let detail = "must be a percentage from 0 to 100";
         errors.push(FieldError::invalid(path.child("lendablePercent"), percent, detail));
     }
 }
@@ -306,7 +300,7 @@ fn check_limited(errors: &mut Errors, spec: &Value, path: &Path) {
     limit_response(errors, &shown(spec, "limitResponse"), &path.child("limitResponse"));
     lendable(errors, spec, path);
     if let Some(percent) = int(spec, "borrowingLimitPercent").filter(|percent| *percent < 0) {
-        let detail = "if specified, must be a non-negative integer";
+        let detail = "cannot be negative";
         errors.push(FieldError::invalid(path.child("borrowingLimitPercent"), percent, detail));
     }
 }
@@ -315,10 +309,9 @@ fn limit_response(errors: &mut Errors, response: &Value, path: &Path) {
     let queuing_path = path.child("queuing");
     match (text(response, "type"), some(response, "queuing")) {
         ("Reject", Some(_)) => {
-            errors.push(FieldError::forbidden(queuing_path, "must be nil if limited.limitResponse.type is not Limited"))
+            errors.push(FieldError::forbidden(queuing_path, "applies only to the response type Queue"))
         }
-        ("Queue", None) => errors
-            .push(FieldError::required(queuing_path, "must not be empty if limited.limitResponse.type is Limited")),
+        ("Queue", None) => errors.push(FieldError::required(queuing_path, "the response type Queue needs it")),
         ("Queue", Some(spec)) => queuing(errors, spec, &queuing_path),
         ("Reject", None) => {}
         ("", _) => errors.push(FieldError::required(path.child("type"), "")),
@@ -334,7 +327,7 @@ fn queuing(errors: &mut Errors, spec: &Value, path: &Path) {
         if number(key) <= 0 {
             errors.push(FieldError::invalid(path.child(key), number(key), "must be positive"));
         } else if number(key) > max {
-            errors.push(FieldError::invalid(path.child(key), number(key), format!("must not be greater than {max}")));
+            errors.push(FieldError::invalid(path.child(key), number(key), format!("must be at most {max}")));
         }
     }
 
@@ -342,10 +335,10 @@ fn queuing(errors: &mut Errors, spec: &Value, path: &Path) {
     let detail = if hand_size <= 0 {
         "must be positive".to_owned()
     } else if hand_size > queues {
-        format!("should not be greater than queues ({queues})")
+        format!("must be at most the number of queues, {queues}")
     } else if hand_size > i64::from(HASH_BITS_MAX) || entropy_bits() > f64::from(HASH_BITS_MAX) {
         format!(
-            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be greater than {HASH_BITS_MAX}"
+            "picking {hand_size} of {queues} queues takes more than {HASH_BITS_MAX} bits of hash; lower one of them"
         )
     } else {
         return;

@@ -58,7 +58,7 @@ fn counts(errors: &mut Errors, spec: &Value, status: &Value, old_status: &Value,
         }
     }
     if int(status, "ready").is_some_and(|ready| ready > count(status, "active")) {
-        let detail = "cannot set more ready pods than active";
+        let detail = "must be at most the number of active pods";
         errors.push(FieldError::invalid(path.child("ready"), count(status, "ready"), detail));
     }
 
@@ -103,7 +103,7 @@ fn times(errors: &mut Errors, spec: &Value, status: &Value, old_status: &Value, 
     let problem = match (end, is_condition_true(status, COMPLETE)) {
         (None, true) => Some("is required when the Complete condition is true"),
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
-        (Some(_), true) if end < start => Some("must be equal to or after `startTime`"),
+        (Some(_), true) if end < start => Some("cannot be before `startTime`"),
         (None, false) => None,
         _ => time(old_status, "completionTime").filter(|old_time| Some(*old_time) != end).map(|_| IMMUTABLE),
     };

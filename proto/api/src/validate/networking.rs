@@ -32,7 +32,7 @@ pub(crate) fn network_policy(errors: &mut Errors, object: &Value) {
     let types = list(spec, "policyTypes");
     let policy_types_path = path.child("policyTypes");
     if types.len() > 2 {
-        errors.push(FieldError::invalid(&policy_types_path, json!(types), "may not specify more than two policyTypes"));
+        errors.push(FieldError::invalid(&policy_types_path, json!(types), "can list Ingress and Egress once each"));
         return;
     }
     for (i, kind) in types.iter().enumerate() {
@@ -47,20 +47,20 @@ fn policy_port(errors: &mut Errors, port: &Value, path: &Path) {
     let end = int(port, "endPort");
     let Some(start) = some(port, "port") else {
         if let Some(end) = end {
-            let detail = "may not be specified when `port` is not specified";
+            let detail = "applies only together with `port`";
             errors.push(FieldError::invalid(path.child("endPort"), end, detail));
         }
         return;
     };
 
     if let (Some(_), Some(end)) = (start.as_str(), end) {
-        let detail = "may not be specified when `port` is non-numeric";
+        let detail = "applies only if `port` is a number";
         errors.push(FieldError::invalid(path.child("endPort"), end, detail));
     }
     port_number_or_name(errors, Some(start), &path.child("port"));
     if let (Some(start), Some(end)) = (start.as_i64(), end) {
         if end < start {
-            errors.push(FieldError::invalid(path.child("endPort"), end, "must be greater than or equal to `port`"));
+            errors.push(FieldError::invalid(path.child("endPort"), end, "must be at least `port`"));
         }
         invalid_all(errors, &path.child("endPort"), end, names::port_number(end));
     }
@@ -83,7 +83,7 @@ fn policy_peer(errors: &mut Errors, peer: &Value, path: &Path) {
     if count == 0 {
         errors.push(FieldError::required(path, "must specify a peer"));
     } else if count > 1 && block.is_some() {
-        errors.push(FieldError::forbidden(path, "may not specify both ipBlock and another peer"));
+        errors.push(FieldError::forbidden(path, "an ipBlock needs an entry of its own, without selectors"));
     }
 }
 
@@ -104,7 +104,11 @@ fn ip_block(errors: &mut Errors, block: &Value, path: &Path) {
         let is_valid = problems.is_empty();
         invalid_all(errors, &except_path, except, problems);
         if is_valid && !is_strictly_inside(except, cidr) {
-            errors.push(FieldError::invalid(except_path, except, format!("must be a strict subset of `{}`", "cidr")));
+            errors.push(FieldError::invalid(
+                except_path,
+                except,
+                format!("must be a smaller range inside `{}`", "cidr"),
+            ));
         }
     }
 }
@@ -170,7 +174,7 @@ fn ingress_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let host = text(rule, "host");
     if !host.is_empty() {
         if host.parse::<IpAddr>().is_ok() {
-            errors.push(FieldError::invalid(path.child("host"), host, "must be a DNS name, not an IP address"));
+            errors.push(FieldError::invalid(path.child("host"), host, "takes a host name instead of an IP address"));
         } else {
             host_name(errors, host, &path.child("host"));
         }
@@ -226,9 +230,9 @@ fn ingress_backend(errors: &mut Errors, backend: &Value, path: &Path) {
     let service = some(backend, "service");
     match (resource, service) {
         (Some(_), Some(_)) => {
-            errors.push(FieldError::invalid(path, "", "cannot set both resource and service backends"));
+            errors.push(FieldError::invalid(path, "", "set service or resource, not both"));
         }
-        (None, None) => errors.push(FieldError::required(path, "resource or service backend is required")),
+        (None, None) => errors.push(FieldError::required(path, "set service or resource")),
         (Some(resource), None) => typed_reference(errors, resource, &path.child("resource")),
         (None, Some(service)) => {
             let service_path = path.child("service");
@@ -242,10 +246,10 @@ fn ingress_backend(errors: &mut Errors, backend: &Value, path: &Path) {
             let number = int(port, "number").unwrap_or(0);
             let port_path = service_path.child("port");
             match (name.is_empty(), number) {
-                (true, 0) => errors.push(FieldError::required(path, "port name or number is required")),
+                (true, 0) => errors.push(FieldError::required(path, "give the port's name or number")),
                 (false, 0) => invalid_all(errors, &port_path.child("name"), name, names::port_name(name)),
                 (true, number) => invalid_all(errors, &port_path.child("number"), number, names::port_number(number)),
-                (false, _) => errors.push(FieldError::invalid(path, "", "cannot set both port name & port number")),
+                (false, _) => errors.push(FieldError::invalid(path, "", "give the port's name or number, not both")),
             }
         }
     }
@@ -265,7 +269,7 @@ pub(crate) fn ingress_status(errors: &mut Errors, object: &Value) {
         formatted_or_empty(errors, entry, "ip", &entry_path, names::ip);
         formatted_or_empty(errors, entry, "hostname", &entry_path, names::dns1123_subdomain);
         if text(entry, "hostname").parse::<IpAddr>().is_ok() {
-            let detail = "must be a DNS name, not an IP address";
+            let detail = "takes a host name instead of an IP address";
             errors.push(FieldError::invalid(entry_path.child("hostname"), text(entry, "hostname"), detail));
         }
     }
@@ -288,11 +292,11 @@ pub(crate) fn ingress_class(errors: &mut Errors, object: &Value) {
     let is_namespaced = some(parameters, "namespace").is_some();
     match text(parameters, "scope") {
         "Cluster" if is_namespaced => {
-            let detail = "`parameters.scope` is set to 'Cluster'";
+            let detail = "does not apply to the scope 'Cluster'";
             errors.push(FieldError::forbidden(parameters_path.child("namespace"), detail));
         }
         "Namespace" if !is_namespaced => {
-            let detail = "`parameters.scope` is set to 'Namespace'";
+            let detail = "the scope 'Namespace' needs it";
             errors.push(FieldError::required(parameters_path.child("namespace"), detail));
         }
         "Cluster" | "Namespace" => {
@@ -341,12 +345,12 @@ pub(crate) fn service_ranges(errors: &mut Errors, object: &Value) {
     let path = Path::new("spec").child("cidrs");
     let ranges = meta::list_at(object, &["spec", "cidrs"]);
     if ranges.is_empty() {
-        errors.push(FieldError::required(path, "at least one CIDR required"));
+        errors.push(FieldError::required(path, "list one or two ranges"));
         return;
     }
     if ranges.len() > 2 {
         let spec = object.get("spec").cloned().unwrap_or(Value::Null);
-        errors.push(FieldError::invalid(path, spec, "may only hold up to 2 values"));
+        errors.push(FieldError::invalid(path, spec, "can have at most two entries"));
         return;
     }
 
@@ -364,7 +368,7 @@ pub(crate) fn service_ranges(errors: &mut Errors, object: &Value) {
     if let [first, second] = families[..]
         && first == second
     {
-        let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
+        let detail = "two ranges must be one IPv4 and one IPv6 range";
         errors.push(FieldError::invalid(path, json!(ranges), detail));
     }
 }

@@ -20,7 +20,7 @@ fn spec_of(object: &Value) -> (&Value, Path) {
 pub(crate) fn disruption_budget(errors: &mut Errors, object: &Value) {
     let (spec, path) = spec_of(object);
     if some(spec, "minAvailable").is_some() && some(spec, "maxUnavailable").is_some() {
-        let detail = "minAvailable and maxUnavailable cannot be both set";
+        let detail = "set minAvailable or maxUnavailable, not both";
         errors.push(FieldError::invalid(&path, spec.clone(), detail));
     }
 
@@ -99,7 +99,7 @@ fn quota_amounts(errors: &mut Errors, parent: &Value, key: &str, path: &Path) {
         let amount_path = path.child(key).key(name);
         invalid_all(errors, &amount_path, name, names::qualified_name(name));
         if !name.contains('/') && !is_quota_name(name) {
-            errors.push(FieldError::invalid(&amount_path, name, "must be a standard resource for quota"));
+            errors.push(FieldError::invalid(&amount_path, name, "is not a resource that quotas count"));
         }
         resources::amount(errors, name, amount, &amount_path);
     }
@@ -129,7 +129,12 @@ fn scopes(errors: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
             invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope");
         }
         if inapplicable.contains(scope) {
-            invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope applied to resource");
+            invalid_among(
+                errors,
+                &scopes_path,
+                list(spec, "scopes"),
+                "a scope does not apply to one of the quota's resources",
+            );
         }
     }
     if has_conflict(&scopes.into_iter().collect()) {
@@ -151,7 +156,7 @@ fn scope_selector(errors: &mut Errors, spec: &Value, inapplicable: &HashSet<&str
     let expressions = meta::list_at(spec, &["scopeSelector", "matchExpressions"]);
     let scopes = texts(expressions, "scopeName");
     if !scopes.is_disjoint(inapplicable) {
-        invalid_among(errors, &expressions_path, expressions, "unsupported scope applied to resource");
+        invalid_among(errors, &expressions_path, expressions, "a scope does not apply to one of the quota's resources");
     }
     if has_conflict(&scopes) {
         invalid_among(errors, &expressions_path, expressions, "conflicting scopes");
@@ -169,18 +174,16 @@ fn scope_selector(errors: &mut Errors, spec: &Value, inapplicable: &HashSet<&str
             && operator != "Exists"
             && SCOPES.contains(&scope)
         {
-            let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
-                          ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
-                          ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+            let detail = "this scope takes only the operator 'Exists'";
             errors.push(FieldError::invalid(expressions_path.child("operator"), operator, detail));
         }
         match operator {
             "In" | "NotIn" if values.is_empty() => {
-                let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+                let detail = "the operators 'In' and 'NotIn' need one or more values";
                 errors.push(FieldError::required(expressions_path.child("values"), detail));
             }
             "Exists" | "DoesNotExist" if !values.is_empty() => {
-                let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+                let detail = "the operators 'Exists' and 'DoesNotExist' take no values";
                 errors.push(FieldError::invalid(expressions_path.child("values"), shown(expression, "values"), detail));
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
@@ -227,7 +230,7 @@ pub(crate) fn limit_range(errors: &mut Errors, object: &Value) {
         let kind = text(limit, "type");
         invalid_all(errors, &limit_path.child("type"), kind, names::qualified_name(kind));
         if !kind.contains('/') && !matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim") {
-            let detail = "must be a standard limit type or fully qualified";
+            let detail = "use Pod, Container, PersistentVolumeClaim or a name with a domain";
             errors.push(FieldError::invalid(limit_path.child("type"), kind, detail));
         }
         if !seen.insert(kind) {
@@ -237,16 +240,13 @@ pub(crate) fn limit_range(errors: &mut Errors, object: &Value) {
         if kind == "Pod" {
             for key in ["default", "defaultRequest"] {
                 if meta::map_at(limit, &[key]).is_some_and(|amounts| !amounts.is_empty()) {
-                    errors.push(FieldError::forbidden(
-                        limit_path.child(key),
-                        "may not be specified when `type` is 'Pod'",
-                    ));
+                    errors.push(FieldError::forbidden(limit_path.child(key), "does not apply to the type 'Pod'"));
                 }
             }
         }
         let has_storage = |key: &str| meta::at(limit, &[key, "storage"]).is_some();
         if kind == "PersistentVolumeClaim" && !has_storage("min") && !has_storage("max") {
-            let detail = "either minimum or maximum storage value is required, but neither was provided";
+            let detail = "a limit for claims needs storage in min or max";
             errors.push(FieldError::required(limit_path.child("limits"), detail));
         }
 
@@ -270,7 +270,7 @@ fn limit_names(errors: &mut Errors, limit: &Value, path: &Path) {
                 errors.push(FieldError::invalid(
                     &resource_path,
                     name,
-                    "must be a standard resource type or fully qualified",
+                    "is not a built-in resource, so its name needs a domain",
                 ));
             }
         }
@@ -312,7 +312,9 @@ fn limit_amounts(errors: &mut Errors, limit: &Value, path: &Path) {
             && !resources::can_overcommit(name)
             && default != request
         {
-            let detail = format!("default value {default} must equal to defaultRequest value {request} in {name}");
+            let detail = format!(
+                "{name} cannot be overcommitted, so default ({default}) and defaultRequest ({request}) must be equal"
+            );
             errors.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
         }
 
@@ -324,7 +326,7 @@ fn limit_amounts(errors: &mut Errors, limit: &Value, path: &Path) {
         if let (Some(min), Some(max)) = (&min, &max) {
             let max_ratio = max.ratio(min);
             if ratio.milli_value() as f64 / 1000.0 > max_ratio {
-                let detail = format!("ratio {ratio} is greater than max/min = {max_ratio:.6}");
+                let detail = format!("the ratio {ratio} exceeds {max_ratio:.6}, the most that min and max allow");
                 errors.push(FieldError::invalid(&ratio_path, ratio.to_string(), detail));
             }
         }

@@ -16,7 +16,7 @@ pub(crate) fn role(errors: &mut Errors, object: &Value, is_namespaced: bool) {
         let selectors = list(aggregation, "clusterRoleSelectors");
         let path = Path::new("aggregationRule").child("clusterRoleSelectors");
         if selectors.is_empty() {
-            let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+            let detail = "an aggregationRule needs one or more selectors";
             errors.push(FieldError::required(&path, detail));
         }
         for (i, selector) in selectors.iter().enumerate() {

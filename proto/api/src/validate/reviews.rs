@@ -48,7 +48,7 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
             ));
         }
         if let Some(non_resource) = non_resource {
-            let detail = "disallowed on this kind of request";
+            let detail = "a review in a namespace cannot have it";
             errors.push(FieldError::invalid("spec.nonResourceAttributes", non_resource.clone(), detail));
         }
     }
@@ -57,9 +57,7 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
 
 fn selector(errors: &mut Errors, selector: &Value, is_label_selector: bool, path: &Path) {
     match (text(selector, "rawSelector"), list(selector, "requirements")) {
-        ("", []) => {
-            errors.push(FieldError::required(path.child("requirements"), "requirements or rawSelector is required"))
-        }
+        ("", []) => errors.push(FieldError::required(path.child("requirements"), "set requirements or rawSelector")),
         ("", _) | (_, []) => {}
         (raw, _) => errors.push(FieldError::invalid(
             path.child("rawSelector"),

@@ -81,7 +81,7 @@ pub(crate) fn node_selector_term(errors: &mut Errors, term: &Value, path: &Path)
         match text(requirement, "operator") {
             "In" | "NotIn" => {
                 if values.len() != 1 {
-                    let detail = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+                    let detail = "a selector of a node's field takes exactly one value";
                     errors.push(FieldError::required(requirement_path.child("values"), detail));
                 }
             }
@@ -94,7 +94,11 @@ pub(crate) fn node_selector_term(errors: &mut Errors, term: &Value, path: &Path)
 
         let key = text(requirement, "key");
         if key != "metadata.name" {
-            errors.push(FieldError::invalid(requirement_path.child("key"), key, "not a valid field selector key"));
+            errors.push(FieldError::invalid(
+                requirement_path.child("key"),
+                key,
+                "the only field that can be selected is metadata.name",
+            ));
             continue;
         }
         for (value_index, name) in strings(requirement, "values").enumerate() {
@@ -125,7 +129,7 @@ fn requirement_shape(errors: &mut Errors, requirement: &Value, path: &Path) {
         }
         "Gt" | "Lt" => {
             if values.len() != 1 {
-                let detail = "must be specified single value when `operator` is 'Lt' or 'Gt'";
+                let detail = "the operators 'Lt' and 'Gt' take exactly one value";
                 errors.push(FieldError::required(path.child("values"), detail));
             }
         }

@@ -74,12 +74,12 @@ fn headless_forbidden(errors: &mut Errors, is_headless: bool, kind: &str, path: 
 
 fn external_name(errors: &mut Errors, spec: &Value, path: &Path) {
     if !list(spec, "clusterIPs").is_empty() {
-        let detail = "may not be set for ExternalName services";
+        let detail = "does not apply to the type ExternalName";
         errors.push(FieldError::forbidden(path.child("clusterIPs"), detail));
     }
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if some(spec, key).is_some() {
-            errors.push(FieldError::forbidden(path.child(key), "may not be set for ExternalName services"));
+            errors.push(FieldError::forbidden(path.child(key), "does not apply to the type ExternalName"));
         }
     }
 
@@ -175,8 +175,8 @@ fn non_special_ip(errors: &mut Errors, ip: &str, path: &Path) {
     };
     reject_if(parsed.is_unspecified(), "may not be unspecified (0.0.0.0 or ::)");
     reject_if(parsed.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)");
-    reject_if(is_link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
-    reject_if(is_link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
+    reject_if(is_link_local, "cannot be a link-local address");
+    reject_if(is_link_local_multicast, "cannot be a link-local multicast address");
 }
 
 fn node_ports(errors: &mut Errors, spec: &Value, path: &Path) {
@@ -278,7 +278,7 @@ pub(super) fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
     for (i, ip) in ips.iter().enumerate() {
         match ip.as_str().unwrap_or_default() {
             "None" if ips.len() > 1 => {
-                let detail = "'None' must be the first and only value";
+                let detail = "'None' cannot stand beside an address";
                 errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), detail));
             }
             "None" => {}
@@ -288,11 +288,11 @@ pub(super) fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
 
     let is_v6 = |ip: &Value| Some(ip.as_str()?.parse::<IpAddr>().ok()?.is_ipv6());
     if matches!(ips, [first, second] if is_v6(first).is_some() && is_v6(first) == is_v6(second)) {
-        let detail = "may specify no more than one IP for each IP family";
+        let detail = "can have one IPv4 and one IPv6 address at most";
         errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), detail));
     }
     if ips.len() > 2 {
-        errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), "may only hold up to 2 values"));
+        errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), "can have at most two entries"));
     }
 }
 
@@ -376,10 +376,10 @@ pub(crate) fn status(errors: &mut Errors, object: &Value) {
             invalid_all(errors, &entry_path.child("ip"), ip, names::ip(ip));
         }
         if !ip.is_empty() && some(entry, "ipMode").is_none() {
-            errors.push(FieldError::required(entry_path.child("ipMode"), "must be specified when `ip` is set"));
+            errors.push(FieldError::required(entry_path.child("ipMode"), "an entry with an `ip` needs it"));
         }
         if ip.is_empty() && some(entry, "ipMode").is_some() {
-            errors.push(FieldError::forbidden(entry_path.child("ipMode"), "may not be specified when `ip` is not set"));
+            errors.push(FieldError::forbidden(entry_path.child("ipMode"), "applies only to an entry with an `ip`"));
         }
         one_of_if_set(errors, entry, "ipMode", &entry_path, &["Proxy", "VIP"]);
         if !host.is_empty() {
@@ -388,7 +388,7 @@ pub(crate) fn status(errors: &mut Errors, object: &Value) {
                 errors.push(FieldError::invalid(
                     entry_path.child("hostname"),
                     host,
-                    "must be a DNS name, not an IP address",
+                    "takes a host name instead of an IP address",
                 ));
             }
         }
@@ -400,7 +400,7 @@ pub(crate) fn endpoints(errors: &mut Errors, object: &Value) {
     for (i, subset) in list(object, "subsets").iter().enumerate() {
         let subset_path = path.index(i);
         if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
-            errors.push(FieldError::required(&subset_path, "must specify `addresses` or `notReadyAddresses`"));
+            errors.push(FieldError::required(&subset_path, "list one or more `addresses` or `notReadyAddresses`"));
         }
 
         for name in ["addresses", "notReadyAddresses"] {
@@ -460,7 +460,7 @@ pub(crate) fn endpoint_slice(errors: &mut Errors, object: &Value) {
         let endpoint_path = Path::new("endpoints").index(i);
         let addresses = list(endpoint, "addresses");
         if addresses.is_empty() {
-            errors.push(FieldError::required(endpoint_path.child("addresses"), "must contain at least 1 address"));
+            errors.push(FieldError::required(endpoint_path.child("addresses"), "list one or more addresses"));
         } else if addresses.len() > ENDPOINT_ADDRESSES_MAX {
             errors.push(FieldError::too_many(
                 endpoint_path.child("addresses"),
@@ -522,7 +522,7 @@ fn slice_address(errors: &mut Errors, address: &str, family: &str, path: &Path, 
             let domain = address.strip_suffix('.').unwrap_or(address);
             invalid_all(errors, address_path, address, names::dns1123_subdomain(domain));
             if !domain.contains('.') {
-                let detail = "should be a domain with at least two segments separated by dots";
+                let detail = "needs a domain with a dot, such as example.com";
                 errors.push(FieldError::invalid(address_path, address, detail));
             }
         }

@@ -70,7 +70,7 @@ pub(crate) fn plain_source(errors: &mut Errors, kind: &str, source: &Value, path
             for (key, _) in entries(source, "options") {
                 let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
                 if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-                    let detail = "kubernetes.io and k8s.io namespaces are reserved";
+                    let detail = "keys in the domains kubernetes.io and k8s.io belong to Kubernetes";
                     errors.push(FieldError::invalid(source_path.child("options").key(key), key, detail));
                 }
             }
@@ -117,7 +117,7 @@ fn iscsi_name(name: &str) -> Vec<String> {
         .ok()
     });
     let is_valid = FORM.as_ref().is_some_and(|form| form.is_match(name));
-    if is_valid { Vec::new() } else { vec!["must be valid format starting with iqn, eui, or naa".into()] }
+    if is_valid { Vec::new() } else { vec!["must be an iSCSI name, which starts with iqn, eui or naa".into()] }
 }
 
 fn iscsi(errors: &mut Errors, source: &Value, path: &Path, is_persistent: bool) {
@@ -140,11 +140,11 @@ fn iscsi(errors: &mut Errors, source: &Value, path: &Path, is_persistent: bool) 
 fn fibre_channel(errors: &mut Errors, source: &Value, path: &Path) {
     let has_targets = !list(source, "targetWWNs").is_empty();
     if has_targets != list(source, "wwids").is_empty() {
-        let detail = "must specify either targetWWNs or wwids, but not both";
+        let detail = "set targetWWNs or wwids, not both";
         errors.push(FieldError::required(path.child("targetWWNs"), detail));
     }
     if has_targets && some(source, "lun").is_none() {
-        errors.push(FieldError::required(path.child("lun"), "lun is required if targetWWNs is specified"));
+        errors.push(FieldError::required(path.child("lun"), "targetWWNs needs a lun"));
     } else if has_targets {
         in_range(errors, source, "lun", path, 0..=255);
     }
@@ -171,7 +171,7 @@ fn quobyte(errors: &mut Errors, source: &Value, path: &Path) {
     if text(source, "tenant").len() > 64 {
         errors.push(FieldError::too_long(path.child("tenant"), 64));
     } else if !registry.split(',').all(has_port) {
-        let detail = "must be a host:port pair or multiple pairs separated by commas";
+        let detail = "must be a comma-separated list of HOST:PORT";
         errors.push(FieldError::invalid(path.child("registry"), registry, detail));
     }
 }

@@ -29,7 +29,7 @@ fn access_modes(errors: &mut Errors, spec: &Value, path: &Path) {
         }
     }
     if mode_names.contains(&"ReadWriteOncePod") && mode_names.iter().any(|mode| *mode != "ReadWriteOncePod") {
-        errors.push(FieldError::forbidden(&access_modes_path, "may not use ReadWriteOncePod with other access modes"));
+        errors.push(FieldError::forbidden(&access_modes_path, "ReadWriteOncePod must be the only access mode"));
     }
 }
 
@@ -74,7 +74,7 @@ fn data_sources(errors: &mut Errors, spec: &Value, path: &Path) {
             formatted_or_empty(errors, object_ref, "apiGroup", &source_path, names::dns1123_subdomain);
             formatted_or_empty(errors, object_ref, "namespace", &source_path, names::dns1123_label);
             if text(object_ref, "apiGroup").is_empty() && text(object_ref, "kind") != "PersistentVolumeClaim" {
-                let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+                let detail = "without an apiGroup, the only kind is 'PersistentVolumeClaim'";
                 errors.push(FieldError::invalid(&source_path, text(object_ref, "kind"), detail));
             }
         }
@@ -125,7 +125,7 @@ pub(crate) fn claim_update(errors: &mut Errors, new: &Value, old: &Value) {
     // A request may be lowered again to recover from a failed expansion.
     let size = |spec: &Value| quantity(field(field(spec, "resources"), "requests"), "storage").unwrap_or_default();
     if size(spec) < size(old_spec) && size(spec) <= quantity(field(status, "capacity"), "storage").unwrap_or_default() {
-        let detail = "field can not be less than status.capacity";
+        let detail = "a volume cannot shrink below its current size, status.capacity";
         errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
     }
 
@@ -215,7 +215,7 @@ pub(crate) fn volume(errors: &mut Errors, object: &Value) {
             }
             None => errors.push(FieldError::required(
                 path.child("nodeAffinity").child("required"),
-                "must specify required node constraints",
+                "a nodeAffinity needs the terms that select its nodes",
             )),
         }
     }
@@ -228,7 +228,7 @@ pub(crate) fn volume(errors: &mut Errors, object: &Value) {
     if some(spec, "volumeAttributesClassName").is_some() {
         required_formatted(errors, spec, "volumeAttributesClassName", &path, names::dns1123_subdomain);
         if some(spec, "csi").is_none() {
-            let detail = "has to be specified when using volumeAttributesClassName";
+            let detail = "only a CSI volume can have a volumeAttributesClassName";
             errors.push(FieldError::required(path.child("csi"), detail));
         }
     }
@@ -236,7 +236,7 @@ pub(crate) fn volume(errors: &mut Errors, object: &Value) {
 
 /// The spec of a volume that a VolumeAttachment carries in place of a PersistentVolume.
 pub(crate) fn inline_volume(errors: &mut Errors, spec: &Value, path: &Path) {
-    const CONTEXT: &str = "in the context of inline volumes";
+    const CONTEXT: &str = "for an inline volume";
     for key in
         ["claimRef", "capacity", "nodeAffinity", "storageClassName"].into_iter().filter(|key| some(spec, key).is_some())
     {
@@ -284,13 +284,17 @@ const SOURCES: [&str; 22] = [
 fn volume_source(errors: &mut Errors, spec: &Value, path: &Path) {
     let mut sources = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
     match sources.next() {
-        None => errors.push(FieldError::required(path, "must specify a volume type")),
+        None => errors
+            .push(FieldError::required(path, "needs a source, such as emptyDir, configMap or persistentVolumeClaim")),
         Some(("local", source)) => {
             if required(errors, source, "path", &path.child("local")) {
                 no_backsteps(errors, text(source, "path"), &path.child("local.path"));
             }
             if some(spec, "nodeAffinity").is_none() {
-                errors.push(FieldError::required(path.child("nodeAffinity"), "Local volume requires node affinity"));
+                errors.push(FieldError::required(
+                    path.child("nodeAffinity"),
+                    "a local volume needs it, to name its node",
+                ));
             }
         }
         Some(("csi", source)) => csi(errors, source, &path.child("csi")),
@@ -306,7 +310,7 @@ fn volume_source(errors: &mut Errors, spec: &Value, path: &Path) {
 
     let is_root_path = meta::str_at(spec, &["hostPath", "path"]) == "/";
     if is_root_path && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
-        let detail = "may not be 'recycle' for a hostPath mount of '/'";
+        let detail = "'Recycle' would erase the node's root folder";
         errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
     }
 }
@@ -420,7 +424,7 @@ pub(crate) fn parameters(errors: &mut Errors, object: &Value) {
     at_most(errors, object, "parameters", &Path::new(""), COUNT_MAX);
     let parameters = || entries(object, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
     if parameters().any(|(key, _)| key.is_empty()) {
-        errors.push(FieldError::invalid("parameters", "", "field can not be empty."));
+        errors.push(FieldError::invalid("parameters", "", "a parameter has an empty name"));
     }
     if parameters().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
         errors.push(FieldError::too_long("parameters", BYTES_MAX));

@@ -181,14 +181,11 @@ fn csr_usages_must_be_known() {
     for (more, expected) in [
         (json!({}), ""),
         (json!({"expirationSeconds": 600}), ""),
-        (json!({"expirationSeconds": 10}), "may not specify a duration less than 600 seconds"),
+        (json!({"expirationSeconds": 10}), "must be at least 600"),
         (json!({"usages": ["client auth", "client auth"]}), "Duplicate value: \"client auth\""),
         (json!({"usages": ["anything"]}), "spec.usages[0]: Unsupported value: \"anything\""),
-        (
-            json!({"signerName": "kubernetes.io/legacy-unknown"}),
-            "the legacy signerName is not allowed via this API version",
-        ),
-        (json!({"signerName": "signer"}), "must be a fully qualified domain and path"),
+        (json!({"signerName": "kubernetes.io/legacy-unknown"}), "this signer is no longer accepted"),
+        (json!({"signerName": "signer"}), "must have the form DOMAIN/NAME"),
     ] {
         let found = errors(more.clone());
         assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{more}: {found}");

@@ -49,7 +49,7 @@ fn check_webhook(errors: &mut Errors, webhook: &Value, path: &Path) {
     }
     let seconds = int(webhook, "timeoutSeconds").unwrap_or(10);
     if !(1..=30).contains(&seconds) {
-        let detail = "the timeout value must be between 1 and 30 seconds";
+        let detail = "must be from 1 to 30";
         errors.push(FieldError::invalid(path.child("timeoutSeconds"), seconds, detail));
     }
 
@@ -71,11 +71,7 @@ fn qualified_name(errors: &mut Errors, name: &str, path: &Path) {
     } else if !problems.is_empty() {
         errors.push(FieldError::invalid(path, name, problems.join(",")));
     } else if name.split('.').count() < 3 {
-        errors.push(FieldError::invalid(
-            path,
-            name,
-            "should be a domain with at least three segments separated by dots",
-        ));
+        errors.push(FieldError::invalid(path, name, "needs a name with two dots or more, such as check.example.com"));
     }
 }
 
@@ -97,7 +93,7 @@ pub(crate) fn review_versions(errors: &mut Errors, versions: &[Value], path: &Pa
     }
 
     if !names.iter().any(|version| REVIEW_VERSIONS.contains(version)) {
-        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
+        let detail = format!("lists none of the supported versions: {}", REVIEW_VERSIONS.join(", "));
         errors.push(FieldError::invalid(path, versions.to_vec(), detail));
     }
 }
@@ -107,14 +103,14 @@ pub(crate) fn client(errors: &mut Errors, config: &Value, path: &Path) {
     match (some(config, "url").and_then(Value::as_str), some(config, "service")) {
         (Some(address), None) => url(errors, address, &path.child("url")),
         (None, Some(service_ref)) => service(errors, service_ref, &path.child("service")),
-        _ => errors.push(FieldError::required(path, "exactly one of url or service is required")),
+        _ => errors.push(FieldError::required(path, "set either url or service")),
     }
 }
 
 fn url(errors: &mut Errors, url: &str, path: &Path) {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if !scheme.eq_ignore_ascii_case("https") {
-        errors.push(FieldError::invalid(path, scheme, format!("'https' is the only allowed URL scheme{URL_FORM}")));
+        errors.push(FieldError::invalid(path, scheme, format!("must start with https://{URL_FORM}")));
     }
 
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
@@ -127,13 +123,13 @@ fn url(errors: &mut Errors, url: &str, path: &Path) {
         errors.push(FieldError::invalid(path, host, format!("host must be provided{URL_FORM}")));
     }
     if authority.contains('@') {
-        errors.push(FieldError::invalid(path, user, "user information is not permitted in the URL"));
+        errors.push(FieldError::invalid(path, user, "remove the credentials from the URL"));
     }
     if !fragment.is_empty() {
-        errors.push(FieldError::invalid(path, fragment, "fragments are not permitted in the URL"));
+        errors.push(FieldError::invalid(path, fragment, "remove the fragment from the URL"));
     }
     if !query.is_empty() {
-        errors.push(FieldError::invalid(path, query, "query parameters are not permitted in the URL"));
+        errors.push(FieldError::invalid(path, query, "remove the query from the URL"));
     }
 }
 
@@ -157,13 +153,13 @@ fn service(errors: &mut Errors, service: &Value, service_path: &Path) {
         return;
     }
     if !path.starts_with('/') {
-        errors.push(FieldError::invalid(&url_path, path, "must start with a '/'"));
+        errors.push(FieldError::invalid(&url_path, path, "must have a leading '/'"));
     }
 
     let relative = path.get(1..).unwrap_or_default();
     for (i, segment) in relative.strip_suffix('/').unwrap_or(relative).split('/').enumerate() {
         if segment.is_empty() {
-            errors.push(FieldError::invalid(&url_path, path, format!("segment[{i}] may not be empty")));
+            errors.push(FieldError::invalid(&url_path, path, format!("part {i} of the path is empty")));
             continue;
         }
         let problems = names::dns1123_subdomain(segment);
@@ -207,10 +203,10 @@ mod tests {
         check("/failurePolicy", json!("fail"), &["failurePolicy: Unsupported value: \"fail\""]);
         check("/matchPolicy", json!("All"), &["supported values: \"Equivalent\", \"Exact\""]);
         check("/reinvocationPolicy", json!("Always"), &["supported values: \"IfNeeded\", \"Never\""]);
-        check("/timeoutSeconds", json!(0), &["must be between 1 and 30 seconds"]);
+        check("/timeoutSeconds", json!(0), &["must be from 1 to 30"]);
         check("/objectSelector", json!({"matchLabels": {"-": "x"}}), &["objectSelector.matchLabels"]);
         check("/admissionReviewVersions", json!([]), &["must specify one of v1, v1beta1"]);
-        check("/admissionReviewVersions", json!(["v2"]), &["must include at least one of v1, v1beta1"]);
+        check("/admissionReviewVersions", json!(["v2"]), &["lists none of the supported versions: v1, v1beta1"]);
         check("/admissionReviewVersions", json!(["v1", "v1"]), &["[1]: Invalid value: \"v1\": duplicate version"]);
     }
 
@@ -221,14 +217,10 @@ mod tests {
         check(path, json!(["*/*"]), &[]);
         check(path, json!(["pods/*", "*/status"]), &[]);
         check(path, json!([]), &["rules[0].resources: Required value"]);
-        check(path, json!(["*/*", "pods"]), &["if '*/*' is present, must not specify other resources"]);
-        check(
-            path,
-            json!(["*", "pods"]),
-            &["if '*' is present, must not specify other resources without subresources"],
-        );
-        check(path, json!(["pods/*", "pods/log"]), &["if 'pods/*' is present, must not specify pods/log"]);
-        check(path, json!(["*/status", "pods/status"]), &["if '*/status' is present, must not specify pods/status"]);
+        check(path, json!(["*/*", "pods"]), &["'*/*' covers all resources"]);
+        check(path, json!(["*", "pods"]), &["only subresources can stand beside it"]);
+        check(path, json!(["pods/*", "pods/log"]), &["'pods/*' already covers pods/log"]);
+        check(path, json!(["*/status", "pods/status"]), &["'*/status' already covers pods/status"]);
         check("/rules/0/operations", json!(["PATCH"]), &["operations[0]: Unsupported value: \"PATCH\""]);
         check("/rules/0/apiVersions", json!(["*", "v1"]), &["must not specify other API versions"]);
     }
@@ -238,9 +230,9 @@ mod tests {
         let url = |url: &str, expected: &[&str]| check("/clientConfig", json!({"url": url}), expected);
         url("https://a.example/x", &[]);
         url("https://[::1]:9443", &[]);
-        url("http://a.example", &["Invalid value: \"http\": 'https' is the only allowed URL scheme"]);
-        url("a.example", &["'https' is the only allowed URL scheme", "host must be provided"]);
-        url("https://u:p@a.example/?q#f", &["user information", "fragments are not", "query parameters are not"]);
+        url("http://a.example", &["Invalid value: \"http\": must start with https://"]);
+        url("a.example", &["must start with https://", "host must be provided"]);
+        url("https://u:p@a.example/?q#f", &["remove the credentials", "remove the fragment", "remove the query"]);
 
         let service = |service: Value, expected: &[&str]| check("/clientConfig", json!({"service": service}), expected);
         service(json!({"name": "s", "namespace": "n", "port": 0}), &["port is not valid: must be between 1 and 65535"]);
@@ -250,10 +242,10 @@ mod tests {
             |path: &str, expected: &[&str]| service(json!({"name": "s", "namespace": "n", "path": path}), expected);
         path("/", &[]);
         path("/a/b/", &[]);
-        path("//", &["segment[0] may not be empty"]);
-        path("/a//b", &["segment[1] may not be empty"]);
+        path("//", &["part 0 of the path is empty"]);
+        path("/a//b", &["part 1 of the path is empty"]);
         path("/A", &["segment[0]: a lowercase RFC 1123 subdomain"]);
-        path("é", &["must start with a '/'", "segment[0]"]);
-        check("/clientConfig", json!({}), &["exactly one of url or service is required"]);
+        path("é", &["must have a leading '/'", "segment[0]"]);
+        check("/clientConfig", json!({}), &["set either url or service"]);
     }
 }

@@ -76,7 +76,7 @@ fn spec_of(object: &Value) -> (&Value, Path) {
 pub(crate) fn deployment(errors: &mut Errors, object: &Value) {
     let (spec, path) = spec_of(object);
     non_negative(errors, spec, "replicas", &path);
-    if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
+    if let Some(selector) = selector_of(errors, spec, &path, "an empty selector would match every pod") {
         template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart_policies: &["Always"] }, &path);
     }
 
@@ -87,7 +87,7 @@ pub(crate) fn deployment(errors: &mut Errors, object: &Value) {
     if let Some(deadline) = int(spec, "progressDeadlineSeconds")
         && deadline <= int(spec, "minReadySeconds").unwrap_or(0)
     {
-        let detail = "must be greater than minReadySeconds";
+        let detail = "must exceed minReadySeconds";
         errors.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, detail));
     }
 }
@@ -102,8 +102,9 @@ fn strategy(errors: &mut Errors, strategy: &Value, path: &Path) {
             }
         }
         "RollingUpdate" => match rolling {
-            None => errors
-                .push(FieldError::required(path.child("rollingUpdate"), "this should be defaulted and never be nil")),
+            None => {
+                errors.push(FieldError::required(path.child("rollingUpdate"), "the strategy RollingUpdate needs it"))
+            }
             Some(update) => {
                 let rolling_path = path.child("rollingUpdate");
                 let unavailable = shown(update, "maxUnavailable");
@@ -111,7 +112,7 @@ fn strategy(errors: &mut Errors, strategy: &Value, path: &Path) {
                 int_or_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
                 int_or_percent(errors, &surge, &rolling_path.child("maxSurge"));
                 if int_or_percent_value(&unavailable) == 0 && int_or_percent_value(&surge) == 0 {
-                    let detail = "may not be 0 when `maxSurge` is 0";
+                    let detail = "a rollout cannot progress if both it and `maxSurge` are 0";
                     errors.push(FieldError::invalid(rolling_path.child("maxUnavailable"), unavailable.clone(), detail));
                 }
                 not_more_than_100_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
@@ -125,7 +126,7 @@ pub(crate) fn replica_set(errors: &mut Errors, object: &Value) {
     let (spec, path) = spec_of(object);
     non_negative(errors, spec, "replicas", &path);
     non_negative(errors, spec, "minReadySeconds", &path);
-    if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
+    if let Some(selector) = selector_of(errors, spec, &path, "an empty selector would match every pod") {
         template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart_policies: &["Always"] }, &path);
     }
 }
@@ -169,7 +170,7 @@ pub(crate) fn daemon_set(errors: &mut Errors, object: &Value) {
         errors.push(FieldError::invalid(
             &selector_path,
             shown(spec, "selector"),
-            "empty selector is invalid for daemonset",
+            "an empty selector would match every pod",
         ));
     }
 
@@ -247,7 +248,7 @@ pub(crate) fn stateful_set(errors: &mut Errors, object: &Value) {
         invalid_all(errors, &path.child("serviceName"), service, names::dns1123_label(service));
     }
 
-    let selector = selector_of(errors, spec, &path, "empty selector is invalid for statefulset");
+    let selector = selector_of(errors, spec, &path, "an empty selector would match every pod");
     for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
         let claim_path = path.child("volumeClaimTemplates").index(i);
         storage::claim_spec(errors, claim.get("spec").unwrap_or(&Value::Null), &claim_path.child("spec"));
@@ -378,11 +379,11 @@ pub(crate) fn status_counts(errors: &mut Errors, object: &Value, old: &Value) {
     };
     for &key in ["readyReplicas", "availableReplicas"].iter().chain(kind_counts) {
         if count(key) > count("replicas") {
-            errors.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
+            errors.push(FieldError::invalid(path.child(key), count(key), "must be at most status.replicas"));
         }
     }
     if count("availableReplicas") > count("readyReplicas") {
-        let detail = "cannot be greater than readyReplicas";
+        let detail = "must be at most readyReplicas";
         errors.push(FieldError::invalid(path.child("availableReplicas"), count("availableReplicas"), detail));
     }
 
@@ -400,9 +401,7 @@ pub(crate) fn revision(errors: &mut Errors, object: &Value) {
     non_negative(errors, object, "revision", &Path::new(""));
     match some(object, "data") {
         None => errors.push(FieldError::required("data", "data is mandatory")),
-        Some(data) if !data.is_object() => {
-            errors.push(FieldError::required("data", "data must be a valid JSON object"))
-        }
+        Some(data) if !data.is_object() => errors.push(FieldError::required("data", "is not a JSON object")),
         Some(_) => {}
     }
 }

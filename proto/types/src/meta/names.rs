@@ -1,6 +1,6 @@
 //! Name validation: DNS labels, subdomains, qualified names, label values, environment variable names and more.
 //!
-//! Each function returns the upstream error messages, or an empty list if the value is valid.
+//! Each function returns the error messages, or an empty list if the value is valid.
 //!
 //! Source: RFC 1123, RFC 1035 and the Kubernetes API conventions on names.
 
@@ -193,7 +193,7 @@ pub fn config_map_key(value: &str) -> Vec<String> {
     match value {
         "." => errors.push("must not be '.'".into()),
         ".." => errors.push("must not be '..'".into()),
-        _ if value.starts_with("..") => errors.push("must not start with '..'".into()),
+        _ if value.starts_with("..") => errors.push("cannot have a leading '..'".into()),
         _ => {}
     }
     errors
@@ -218,10 +218,10 @@ pub fn port_name(value: &str) -> Vec<String> {
         errors.push("must contain at least one letter (a-z)".into());
     }
     if value.contains("--") {
-        errors.push("must not contain consecutive hyphens".into());
+        errors.push("cannot have two hyphens in a row".into());
     }
     if value.starts_with('-') || value.ends_with('-') {
-        errors.push("must not begin or end with a hyphen".into());
+        errors.push("cannot have a hyphen at either end".into());
     }
     errors
 }
@@ -283,7 +283,9 @@ pub fn domain_prefixed_path(value: &str) -> Vec<String> {
 pub fn ip(value: &str) -> Vec<String> {
     match value.parse() {
         // Programs disagree about the family of these, which has led to bypassed filters.
-        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => vec!["must not be an IPv4-mapped IPv6 address".into()],
+        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
+            vec!["write the IPv4 address without the prefix ::ffff:".into()]
+        }
         Ok(_) => Vec::new(),
         Err(_) => vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()],
     }
@@ -292,7 +294,7 @@ pub fn ip(value: &str) -> Vec<String> {
 /// A network: an address without host bits, and a prefix length.
 pub fn cidr(value: &str) -> Vec<String> {
     match has_host_bits(value) {
-        Some(true) => vec!["must not have bits set beyond the prefix length".into()],
+        Some(true) => vec!["must start at the first address of its range".into()],
         _ => interface_address(value),
     }
 }

@@ -83,7 +83,7 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
 
     let reject = |reason: &str| Err(admission.forbidden(meta::name(object), reason));
     if meta::str_at(old, &["status", "phase"]) != "Bound" {
-        return reject("Only bound persistent volume claims can be expanded");
+        return reject("the claim is not bound yet; wait for its volume, then resize it");
     }
 
     let key =
@@ -92,9 +92,7 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
     if class.is_some_and(|class| meta::bool_at(&class, &["allowVolumeExpansion"])) {
         Ok(())
     } else {
-        reject(
-            "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
-        )
+        reject("the claim has no StorageClass with allowVolumeExpansion, so its size cannot change")
     }
 }
 
@@ -147,7 +145,10 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     let overhead = meta::at(&class, &["overhead", "podFixed"]).cloned();
     match (&pod_overhead, &overhead) {
         (Some(pod_overhead), Some(fixed)) if pod_overhead != fixed => {
-            return reject(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
+            return reject(
+                pod,
+                "spec.overhead differs from the overhead of the pod's RuntimeClass; leave it out".into(),
+            );
         }
         (None, Some(fixed)) => pod["spec"]["overhead"] = fixed.clone(),
         _ => {}
@@ -199,7 +200,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
 
     let reason = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
         Some(fixed) if fixed == pod_overhead => return Ok(()),
-        Some(_) => "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",
+        Some(_) => "spec.overhead differs from the overhead of the pod's RuntimeClass; leave it out",
         None => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
     };
     Err(admission.forbidden(meta::name(pod), reason))

@@ -60,7 +60,7 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
     if (is_aggregated(object) || admission.old.is_some_and(is_aggregated))
         && uncovered(&user_rules, &all_permissions()) != Ok(Vec::new())
     {
-        let reason = "must have cluster-admin privileges to use the aggregationRule";
+        let reason = "an aggregationRule can grant any permission, so only a cluster administrator may set one";
         return Err(admission.forbidden(meta::name(object), reason));
     }
 

@@ -1,6 +1,6 @@
 //! NodeRestriction admission: a node may only modify its own Node, its own Lease and the status of its own pods.
 //!
-//! Source of the rules and messages: Kubernetes documentation, "NodeRestriction", and upstream's responses.
+//! Source of the rules: Kubernetes documentation, "NodeRestriction", and upstream's responses.
 
 use super::{Admission, Operation};
 use crate::components::auth::pod_graph::used_by;
@@ -62,11 +62,11 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),
             ("status", Operation::Update) => pod_status(node, object, old),
-            _ => Some(format!("unexpected operation on pods, node {node:?} can only create and delete mirror pods")),
+            _ => Some(format!("the only pods that node {node:?} may create or delete are its mirror pods")),
         },
         ("coordination.k8s.io", "Lease") => lease(node, call.namespace(), name),
         ("storage.k8s.io", "CSINode") if name != node => {
-            Some("can only access CSINode with the same name as the requesting node".to_string())
+            Some("a node has access only to the CSINode of its own name".to_string())
         }
         ("", "PersistentVolumeClaim") => claim_status(node, subresource, object, old),
         ("certificates.k8s.io", "CertificateSigningRequest") => certificate(node, object),
@@ -81,12 +81,12 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
 
 fn on_node(node: &str, pod: &Value, action: &str) -> Option<String> {
     let is_on_node = meta::str_at(pod, &["spec", "nodeName"]) == node;
-    (!is_on_node).then(|| format!("node {node:?} can only {action} with spec.nodeName set to itself"))
+    (!is_on_node).then(|| format!("node {node:?} may {action} only if they are assigned to it"))
 }
 
 fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &Value) -> Option<String> {
     if name != node {
-        return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
+        return Some(format!("node {node:?} may change only itself, not node {name:?}"));
     }
 
     let labels = changed_labels(old, new).join(", ");
@@ -97,17 +97,17 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
         Operation::Delete => Some(format!("node {node:?} is not allowed to delete itself")),
         _ if differs(&["spec", "configSource"]) => Some(format!("node {node:?} is not allowed to set configSource")),
         Operation::Create if !labels.is_empty() => {
-            Some(format!("node {node:?} is not allowed to set the following labels: {labels}"))
+            Some(format!("these labels are not for node {node:?} to set: {labels}"))
         }
         // Before the leader assigns a CIDR, a node could otherwise claim another node's and receive its traffic.
         _ if differs(&["spec", "podCIDR"]) || differs(&["spec", "podCIDRs"]) => {
             Some(format!("node {node:?} is not allowed to set podCIDR"))
         }
         Operation::Create => None,
-        _ if differs(&["spec", "taints"]) => Some(format!("node {node:?} is not allowed to modify taints")),
-        _ if !labels.is_empty() => Some(format!("is not allowed to modify labels: {labels}")),
+        _ if differs(&["spec", "taints"]) => Some(format!("node {node:?} may not change its own taints")),
+        _ if !labels.is_empty() => Some(format!("a node may not change these labels: {labels}")),
         _ if meta::owner_references(new) != meta::owner_references(old) => {
-            Some(format!("node {node:?} is not allowed to modify ownerReferences"))
+            Some(format!("node {node:?} may not change its own owner references"))
         }
         Operation::Update | Operation::Connect => None,
     }
@@ -117,7 +117,7 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
 fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> {
     if meta::annotation(pod, "kubernetes.io/config.mirror").is_none() {
         return Some(format!(
-            "pod does not have \"kubernetes.io/config.mirror\" annotation, node {node:?} can only create mirror pods"
+            "node {node:?} may create only mirror pods, which have the annotation \"kubernetes.io/config.mirror\""
         ));
     }
     if let Some(reason) = on_node(node, pod, "create pods") {
@@ -125,7 +125,7 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
     }
 
     let owner_error = |qualifier: &str| {
-        Some(format!("node {node:?} can only create pods with {qualifier} owner reference set to itself"))
+        Some(format!("a pod that node {node:?} creates needs {qualifier} owner reference, which names that node"))
     };
     let owner = match meta::owner_references(pod) {
         [] => return owner_error("an"),
@@ -140,7 +140,7 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         return owner_error("a controller");
     }
     if owner["blockOwnerDeletion"] == true {
-        return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
+        return Some(format!("the owner reference of a pod from node {node:?} may not have blockOwnerDeletion"));
     }
     let Some(own_uid) = own_uid else { return Some(format!("node {node:?} does not exist, so it cannot own pods")) };
     if !owner_has("uid", own_uid) {
@@ -168,22 +168,22 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         ["serviceaccounts", "secrets", "configmaps", "clustertrustbundles", "persistentvolumeclaims", "resourceclaims"];
     let first = order.iter().find(|resource| resources.contains(resource))?;
     let referenced = if *first == "serviceaccounts" { "a service account" } else { first };
-    Some(format!("node {node:?} can not create pods that reference {referenced}"))
+    Some(format!("a pod that node {node:?} creates may not use {referenced}"))
 }
 
 fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
-    if let Some(reason) = on_node(node, old, "update pod status for pods") {
+    if let Some(reason) = on_node(node, old, "write the status of pods") {
         return Some(reason);
     }
 
     let labels = |pod: &Value| meta::labels(pod).cloned().unwrap_or_default();
     if labels(new) != labels(old) {
-        return Some(format!("node {node:?} cannot update labels through pod status"));
+        return Some(format!("a status update from node {node:?} may not change the pod's labels"));
     }
 
     let claims = |object: &Value| meta::list_at(object, &["status", "resourceClaimStatuses"]).to_vec();
     if claims(new) != claims(old) {
-        return Some(format!("node {node:?} cannot update resource claim statues"));
+        return Some(format!("a status update from node {node:?} may not change the pod's resource claims"));
     }
 
     if meta::owner_references(new) != meta::owner_references(old) || meta::finalizers(new) != meta::finalizers(old) {
@@ -195,14 +195,14 @@ fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
 
 fn lease(node: &str, namespace: &str, name: &str) -> Option<String> {
     if namespace != "kube-node-lease" {
-        return Some("can only access leases in the \"kube-node-lease\" system namespace".into());
+        return Some("a node has access only to the Leases in \"kube-node-lease\"".into());
     }
-    (name != node).then(|| "can only access node lease with the same name as the requesting node".into())
+    (name != node).then(|| "a node has access only to the Lease of its own name".into())
 }
 
 fn claim_status(node: &str, subresource: &str, new: &Value, old: &Value) -> Option<String> {
     if subresource != "status" {
-        return Some("may only update PVC status".into());
+        return Some("a node may change only the status of a claim".into());
     }
 
     let protected_fields = |object: &Value| {
@@ -257,7 +257,7 @@ pub fn eviction(user: &UserInfo, pod: &Value) -> Result<(), Status> {
     if meta::str_at(pod, &["spec", "nodeName"]) == node {
         return Ok(());
     }
-    let reason = format!("node {node} can only evict pods with spec.nodeName set to itself");
+    let reason = format!("node {node} may evict only the pods that are assigned to it");
     Err(Status::forbidden("", "pods", meta::name(pod), &reason))
 }
 
@@ -276,10 +276,10 @@ pub fn token(
     let reject = |reason: &str| Err(Status::forbidden("", "serviceaccounts", account, reason));
     let bound = |key: &str| meta::str_at(request, &["spec", "boundObjectRef", key]);
     if bound("kind") != "Pod" || bound("apiVersion") != "v1" || bound("name").is_empty() {
-        return reject("node requested token not bound to a pod");
+        return reject("a token for a node must be bound to a pod");
     }
     if bound("uid").is_empty() {
-        return reject("node requested token with a pod binding without a uid");
+        return reject("a token for a node must name the UID of its pod");
     }
 
     let Some(pod) = pod else { return Err(Status::not_found("", "pods", bound("name"))) };
@@ -290,13 +290,13 @@ pub fn token(
         ));
     }
     if meta::str_at(pod, &["spec", "nodeName"]) != node {
-        return reject("node requested token bound to a pod scheduled on a different node");
+        return reject("the token's pod is assigned to another node");
     }
 
     let requested_audience = match meta::list_at(request, &["spec", "audiences"]) {
         [] => "",
         [audience] => audience.as_str().unwrap_or_default(),
-        _ => return reject("node may only request 0 or 1 audiences"),
+        _ => return reject("a token for a node has at most one audience"),
     };
     let sources = meta::list_at(pod, &["spec", "volumes"])
         .iter()
@@ -308,7 +308,7 @@ pub fn token(
     }
 
     reject(&format!(
-        "audience {requested_audience:?} not found in pod spec volume, {} is not authorized to request service account tokens for this audience",
+        "no volume of the pod names the audience {requested_audience:?}, and no role lets {} request it",
         user.name
     ))
 }
@@ -347,7 +347,7 @@ mod tests {
 
         let node = |labels: Value, spec: Value| json!({"metadata": {"name": "n1", "labels": labels}, "spec": spec});
         let plain = || node(json!({}), json!({}));
-        let other_node_denied = "node \"n1\" is not allowed to modify node \"n2\"";
+        let other_node_denied = "node \"n1\" may change only itself, not node \"n2\"";
         check(Operation::Create, "n2", plain(), Value::Null, other_node_denied);
         check(
             Operation::Create,
@@ -357,7 +357,7 @@ mod tests {
             "",
         );
 
-        let labels = "node \"n1\" is not allowed to set the following labels: k8s.io/x, node-role.kubernetes.io/worker";
+        let labels = "these labels are not for node \"n1\" to set: k8s.io/x, node-role.kubernetes.io/worker";
         check(
             Operation::Create,
             "n1",
@@ -370,13 +370,13 @@ mod tests {
             "n1",
             node(json!({}), json!({"taints": []})),
             node(json!({}), json!({"taints": [1]})),
-            "node \"n1\" is not allowed to modify taints",
+            "node \"n1\" may not change its own taints",
         );
 
         let range = node(json!({}), json!({"podCIDRs": ["10.42.7.0/25"]}));
         check(Operation::Update, "n1", range, plain(), "node \"n1\" is not allowed to set podCIDR");
 
-        let label_denied = "is not allowed to modify labels: node-restriction.kubernetes.io/a";
+        let label_denied = "a node may not change these labels: node-restriction.kubernetes.io/a";
         check(
             Operation::Update,
             "n1",
@@ -406,16 +406,13 @@ mod tests {
         };
 
         check(pod(json!({}), own()), "");
-        check(json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1"}}), "can only create mirror pods");
-        check(pod(json!({}), json!([])), "can only create pods with an owner reference set to itself");
-        check(
-            pod(json!({}), json!([own()[0], own()[0]])),
-            "can only create pods with a single owner reference set to itself",
-        );
+        check(json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1"}}), "\"kubernetes.io/config.mirror\"");
+        check(pod(json!({}), json!([])), "needs an owner reference, which names that node");
+        check(pod(json!({}), json!([own()[0], own()[0]])), "needs a single owner reference, which names that node");
 
         let mut owners = own();
         owners[0]["kind"] = json!("Deployment");
-        check(pod(json!({}), owners), "can only create pods with an owner reference set to itself");
+        check(pod(json!({}), owners), "needs an owner reference, which names that node");
 
         let mut owners = own();
         owners[0]["uid"] = json!("v");
@@ -423,7 +420,7 @@ mod tests {
 
         let mut owners = own();
         owners[0]["blockOwnerDeletion"] = json!(true);
-        check(pod(json!({}), owners), "must not set blockOwnerDeletion on an owner reference");
+        check(pod(json!({}), owners), "may not have blockOwnerDeletion");
 
         for (spec, referenced) in [
             (json!({"serviceAccountName": "app"}), "a service account"),
@@ -440,7 +437,7 @@ mod tests {
             ),
             (json!({"resourceClaims": [{"name": "a"}]}), "resourceclaims"),
         ] {
-            check(pod(spec, own()), &format!("can not create pods that reference {referenced}"));
+            check(pod(spec, own()), &format!("creates may not use {referenced}"));
         }
     }
 
@@ -457,14 +454,14 @@ mod tests {
         for (request, pod, expected) in [
             (request("Pod", "u", json!([])), Some(pod("n1")), ""),
             (request("Pod", "u", json!(["vault"])), Some(pod("n1")), ""),
-            (request("Pod", "u", json!(["other"])), Some(pod("n1")), "audience \"other\" not found in pod spec volume"),
-            (request("Pod", "u", json!(["vault", ""])), Some(pod("n1")), "node may only request 0 or 1 audiences"),
-            (request("Pod", "u", json!([])), Some(pod("n2")), "scheduled on a different node"),
+            (request("Pod", "u", json!(["other"])), Some(pod("n1")), "names the audience \"other\""),
+            (request("Pod", "u", json!(["vault", ""])), Some(pod("n1")), "a token for a node has at most one audience"),
+            (request("Pod", "u", json!([])), Some(pod("n2")), "assigned to another node"),
             (request("Pod", "v", json!([])), Some(pod("n1")), "has another UID"),
-            (request("Pod", "", json!([])), Some(pod("n1")), "without a uid"),
+            (request("Pod", "", json!([])), Some(pod("n1")), "must name the UID"),
             (request("Pod", "u", json!([])), None, "not found"),
-            (request("Secret", "u", json!([])), None, "not bound to a pod"),
-            (json!({"spec": {}}), None, "not bound to a pod"),
+            (request("Secret", "u", json!([])), None, "must be bound to a pod"),
+            (json!({"spec": {}}), None, "must be bound to a pod"),
         ] {
             let found = token(&user, "app", &request, pod.as_ref(), &[]).err().map(|s| s.message).unwrap_or_default();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{request}: {found}");

@@ -203,14 +203,14 @@ fn tolerate_extended(pod: &mut Value) {
 pub(super) fn select_nodes(pod: &Value, required: &Labels, allowed: &Labels) -> Result<Map, &'static str> {
     let mut pod_selector = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     if required.iter().any(|(key, value)| pod_selector.get(key).is_some_and(|pod_value| pod_value != value)) {
-        return Err("pod node label selector conflicts with its namespace node label selector");
+        return Err("the pod's nodeSelector contradicts that of its namespace");
     }
     pod_selector.extend(required.iter().map(|(key, value)| (key.clone(), json!(value))));
     let is_allowed = |(key, value): (&String, &Value)| allowed.get(key).is_some_and(|allowed| value == allowed);
     if allowed.is_empty() || pod_selector.iter().all(is_allowed) {
         Ok(pod_selector)
     } else {
-        Err("pod node label selector labels conflict with its namespace whitelist")
+        Err("the pod's nodeSelector has labels that its namespace does not allow")
     }
 }
 
@@ -286,10 +286,10 @@ mod tests {
         check(json!({"a": "1"}), "b=2", "", Ok(json!({"a": "1", "b": "2"})));
         check(json!({"a": "1"}), "a=1, b=2", "a=1,b=2", Ok(json!({"a": "1", "b": "2"})));
 
-        let conflict = "pod node label selector conflicts with its namespace node label selector";
+        let conflict = "the pod's nodeSelector contradicts that of its namespace";
         check(json!({"a": "1"}), "a=2", "", Err(conflict));
 
-        let not_allowed = "pod node label selector labels conflict with its namespace whitelist";
+        let not_allowed = "the pod's nodeSelector has labels that its namespace does not allow";
         check(json!({"a": "1"}), "b=2", "b=2", Err(not_allowed));
         assert_eq!(labels("a"), Err("invalid selector: [a]".into()));
     }

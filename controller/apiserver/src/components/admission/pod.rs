@@ -24,7 +24,7 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
         let Some(credentials) = credentials_of(pod).filter(|_| admission.call.user.node().is_none()) else {
             return Ok(());
         };
-        return Err(admission.forbidden(meta::name(pod), &format!("a mirror pod may not reference {credentials}")));
+        return Err(admission.forbidden(meta::name(pod), &format!("mirror pods cannot use {credentials}")));
     }
 
     let name = meta::name(pod).to_string();

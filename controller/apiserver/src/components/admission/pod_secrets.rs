@@ -44,11 +44,11 @@ fn mirror_problem(pod: &Value) -> Option<&'static str> {
         .iter()
         .flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
     if !meta::str_at(pod, &["spec", "serviceAccountName"]).is_empty() {
-        Some("a mirror pod may not reference service accounts")
+        Some("mirror pods cannot use a service account")
     } else if reads::of_pod(pod).iter().any(|(resource, _)| *resource == "secrets") {
-        Some("a mirror pod may not reference secrets")
+        Some("mirror pods cannot use Secrets")
     } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
-        Some("a mirror pod may not use ServiceAccountToken volume projections")
+        Some("mirror pods cannot mount a service account token")
     } else {
         None
     }

@@ -99,7 +99,7 @@ pub async fn send(
     };
 
     match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
-        Ok(result) => result.map_err(|reason| format!("failing or missing response from {}: {reason}", url())),
+        Ok(result) => result.map_err(|reason| format!("{} did not respond successfully: {reason}", url())),
         Err(_) => Err(format!("timed out waiting for {}", url())),
     }
 }

@@ -85,16 +85,16 @@ impl Policy {
             for (url_index, url) in rule.non_resource_urls.iter().enumerate().filter(|(_, url)| *url != "*") {
                 let url_path = format!("{}[{url_index}]", field_path("nonResourceURLs"));
                 if !url.starts_with('/') {
-                    let detail = "non-resource URL rules must begin with a '/' character";
+                    let detail = "must have a leading '/'";
                     problems.push(FieldError::invalid(&url_path, url.as_str(), detail));
                 }
                 if url.strip_suffix('*').unwrap_or(url).contains('*') {
-                    let detail = "non-resource URL wildcards '*' must be the final character of the rule";
+                    let detail = "can have '*' only at its end";
                     problems.push(FieldError::invalid(&url_path, url.as_str(), detail));
                 }
             }
             if rule.resources.iter().any(|group| group.resources.is_empty() && !group.resource_names.is_empty()) {
-                let detail = "using resourceNames requires at least one resource";
+                let detail = "resourceNames needs a list of resources beside it";
                 problems.push(FieldError::required(field_path("resources.resources"), detail));
             }
             let is_resource_rule = !rule.resources.is_empty() || !rule.namespaces.is_empty();
@@ -227,7 +227,7 @@ rules:
             ("[{level: None, user: [a]}]", "rules[0].user: unknown field `user`"),
             ("[{level: None, omitStages: [End]}]", "rules[0].omitStages[0]: unknown variant `End`"),
             ("[{level: None, nonResourceURLs: [version]}]", "rules[0].nonResourceURLs[0]: Invalid value: \"version\""),
-            ("[{level: None, nonResourceURLs: ['/a*b']}]", "must be the final character"),
+            ("[{level: None, nonResourceURLs: ['/a*b']}]", "only at its end"),
             ("[{level: None, nonResourceURLs: [/a], namespaces: [b]}]", "rules[0].nonResourceURLs: Forbidden"),
         ] {
             let text = format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: {rules}}}");

@@ -30,7 +30,7 @@ pub async fn decide(
     node: &str,
     attributes: &Attributes,
 ) -> Result<Result<(), String>, Status> {
-    let unrelated = || Err(format!("no relationship found between node '{node}' and this object"));
+    let unrelated = || Err(format!("node '{node}' runs no pod that uses this object"));
     Ok(match rule(node, attributes) {
         Rule::Allow => Ok(()),
         Rule::Deny(reason) => Err(reason),
@@ -106,7 +106,7 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
             if verb == "create" && !attributes.name.is_empty() {
                 Rule::IfUsed("serviceaccounts")
             } else {
-                deny("can only create tokens for individual service accounts")
+                deny("a node may only create tokens for a named service account")
             }
         }
         ("coordination.k8s.io", "leases", _) => lease(node, attributes),
@@ -121,7 +121,7 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
                 if attributes.fields.required("spec.nodeName") == Some(node) {
                     Rule::Allow
                 } else {
-                    deny("can only list/watch pods with spec.nodeName field selector")
+                    deny("a node may list or watch pods only with its name in the field selector spec.nodeName")
                 }
             }
             _ => allow_if(matches!(verb, "create" | "delete")),
@@ -151,8 +151,8 @@ fn allow_if(is_allowed: bool) -> Rule {
 
 fn read_only(is_read: bool, attributes: &Attributes, resource: &'static str) -> Rule {
     match (is_read, attributes.subresource.as_str(), attributes.namespace.as_str()) {
-        (false, ..) => deny("can only read resources of this type"),
-        (true, "", "") => deny("can only read namespaced object of this type"),
+        (false, ..) => deny("a node has read-only access to this resource"),
+        (true, "", "") => deny("a node must name the namespace of this resource"),
         (true, "", _) => Rule::IfUsed(resource),
         _ => deny("cannot read subresource"),
     }
@@ -165,11 +165,11 @@ fn is_single_object_verb(verb: &str) -> bool {
 
 fn lease(node: &str, attributes: &Attributes) -> Rule {
     if !is_single_object_verb(&attributes.verb) || !attributes.subresource.is_empty() {
-        deny("can only get, create, update, patch, or delete a node lease")
+        deny("a node may not use this verb on Leases")
     } else if attributes.namespace != "kube-node-lease" {
-        deny("can only access leases in the \"kube-node-lease\" system namespace")
+        deny("a node has access only to the Leases in \"kube-node-lease\"")
     } else if attributes.verb != "create" && attributes.name != node {
-        deny("can only access node lease with the same name as the requesting node")
+        deny("a node has access only to the Lease of its own name")
     } else {
         Rule::Allow
     }
@@ -177,9 +177,9 @@ fn lease(node: &str, attributes: &Attributes) -> Rule {
 
 fn csi_node(node: &str, attributes: &Attributes) -> Rule {
     if !is_single_object_verb(&attributes.verb) {
-        deny("can only get, create, update, patch, or delete a CSINode")
+        deny("a node may not use this verb on CSINodes")
     } else if attributes.verb != "create" && attributes.name != node {
-        deny("can only access CSINode with the same name as the requesting node")
+        deny("a node has access only to the CSINode of its own name")
     } else {
         Rule::Allow
     }
@@ -188,8 +188,8 @@ fn csi_node(node: &str, attributes: &Attributes) -> Rule {
 fn own_node(node: &str, name: &str) -> Rule {
     match name {
         name if name == node => Rule::Allow,
-        "" => Rule::Deny(format!("node '{node}' cannot read all nodes, only its own Node object")),
-        name => Rule::Deny(format!("node '{node}' cannot read '{name}', only its own Node object")),
+        "" => Rule::Deny(format!("node '{node}' may read only itself, so the request must have its name")),
+        name => Rule::Deny(format!("node '{node}' may read only itself, not '{name}'")),
     }
 }
 
@@ -197,7 +197,7 @@ fn get_only(verb: &str, subresource: &str, resource: &'static str) -> Rule {
     match (verb, subresource) {
         ("get", "") => Rule::IfUsed(resource),
         ("get", _) => Rule::Deny("cannot get subresource".into()),
-        _ => Rule::Deny("can only get individual resources of this type".into()),
+        _ => Rule::Deny("a node may only get this resource by name".into()),
     }
 }
 
@@ -212,19 +212,19 @@ mod tests {
         for (request, expected) in [
             ("get /secrets a s", "if secrets"),
             ("list /secrets a s", "if secrets"),
-            ("list /secrets - s", "no can only read namespaced object of this type"),
-            ("update /secrets a s", "no can only read resources of this type"),
+            ("list /secrets - s", "no a node must name the namespace of this resource"),
+            ("update /secrets a s", "no a node has read-only access to this resource"),
             ("get /persistentvolumes - v", "if persistentvolumes"),
-            ("list /persistentvolumes", "no can only get individual resources of this type"),
+            ("list /persistentvolumes", "no a node may only get this resource by name"),
             ("patch /persistentvolumeclaims/status a c", "if persistentvolumeclaims"),
-            ("patch /persistentvolumeclaims a c", "no can only get individual resources of this type"),
+            ("patch /persistentvolumeclaims a c", "no a node may only get this resource by name"),
             ("get resource.k8s.io/resourceclaims a c", "if resourceclaims"),
             ("create /serviceaccounts/token a app", "if serviceaccounts"),
-            ("create /serviceaccounts/token a", "no can only create tokens for individual service accounts"),
-            ("list /serviceaccounts a", "no can only get individual resources of this type"),
+            ("create /serviceaccounts/token a", "no a node may only create tokens for a named service account"),
+            ("list /serviceaccounts a", "no a node may only get this resource by name"),
             ("get /nodes - n1", "yes"),
-            ("get /nodes - n2", "no node 'n1' cannot read 'n2', only its own Node object"),
-            ("watch /nodes", "no node 'n1' cannot read all nodes, only its own Node object"),
+            ("get /nodes - n2", "no node 'n1' may read only itself, not 'n2'"),
+            ("watch /nodes", "no node 'n1' may read only itself, so the request must have its name"),
             ("patch /nodes/status - n1", "yes"),
             ("delete /nodes - n1", "no"),
             ("get /nodes/proxy - n1", "no"),
@@ -233,8 +233,14 @@ mod tests {
             ("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no"),
             ("create resource.k8s.io/resourceslices", "no"),
             ("list /pods - - spec.nodeName=n1", "yes"),
-            ("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector"),
-            ("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector"),
+            (
+                "watch /pods a - spec.nodeName=n2",
+                "no a node may list or watch pods only with its name in the field selector spec.nodeName",
+            ),
+            (
+                "list /pods - - spec.nodeName!=n1",
+                "no a node may list or watch pods only with its name in the field selector spec.nodeName",
+            ),
             ("deletecollection /pods a - spec.nodeName=n1", "no"),
             ("create /pods/exec a p", "no"),
             ("update /pods a p", "no"),
@@ -242,16 +248,13 @@ mod tests {
             ("update coordination.k8s.io/leases kube-node-lease n1", "yes"),
             (
                 "update coordination.k8s.io/leases kube-node-lease n2",
-                "no can only access node lease with the same name as the requesting node",
+                "no a node has access only to the Lease of its own name",
             ),
             (
                 "create coordination.k8s.io/leases kube-system x",
-                "no can only access leases in the \"kube-node-lease\" system namespace",
+                "no a node has access only to the Leases in \"kube-node-lease\"",
             ),
-            (
-                "list coordination.k8s.io/leases kube-node-lease",
-                "no can only get, create, update, patch, or delete a node lease",
-            ),
+            ("list coordination.k8s.io/leases kube-node-lease", "no a node may not use this verb on Leases"),
             ("create certificates.k8s.io/certificatesigningrequests", "yes"),
             ("update certificates.k8s.io/certificatesigningrequests/approval - x", "no"),
             ("list apps/deployments", "no"),

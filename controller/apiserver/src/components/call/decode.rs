@@ -47,10 +47,7 @@ pub fn document(body: &Body) -> Result<Option<Document>, Status> {
         Body::Raw { bytes, media } => match media.as_str() {
             "application/json" | "" => json(bytes).map(Some).map_err(|problem| {
                 let text = String::from_utf8_lossy(bytes);
-                Status::bad_request(format!(
-                    "couldn't get version/kind; json parse error: {problem} ({})",
-                    truncate(&text)
-                ))
+                Status::bad_request(format!("the body is not valid JSON: {problem} ({})", truncate(&text)))
             }),
             "application/yaml" => yaml(bytes)
                 .map(Some)

@@ -159,10 +159,7 @@ pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
     let mut seen = HashSet::new();
     let unique: Vec<Value> = owners.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
     if unique.len() < owners.len() {
-        call.warn(
-            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
-             reject such requests as early as 1.24; please fix your requests",
-        );
+        call.warn(".metadata.ownerReferences has duplicates, which were removed");
         meta::set(object, "ownerReferences", unique);
     }
 }

@@ -93,7 +93,7 @@ fn bind_pod(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Resul
         return Err(Status::conflict("", "pods", name, Status::MODIFIED));
     }
     if meta::is_being_deleted(old) {
-        return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));
+        return conflict(format!("pod {name} is being deleted, so no node can take it"));
     }
     match meta::str_at(old, &["spec", "nodeName"]) {
         "" => {}

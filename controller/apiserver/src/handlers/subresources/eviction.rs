@@ -37,7 +37,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let unsafe_option = "ignoreStoreReadErrorWithClusterBreakingPotential";
     if meta::bool_at(&body, &[unsafe_option]) {
         let error =
-            FieldError::invalid(format!("deleteOptions.{unsafe_option}"), true, "can not be set for pod eviction");
+            FieldError::invalid(format!("deleteOptions.{unsafe_option}"), true, "does not apply to an eviction");
         return Err(Status::invalid("policy", "Eviction", &name, &[error]));
     }
     let body_dry_run = meta::list_at(&body, &["dryRun"]);

@@ -151,7 +151,7 @@ async fn rules_review(state: &State, call: &Call, review: &Value) -> Result<Valu
     state.authorizer.policy.refresh(&state.store).await?;
     let (rules, mut problems) = state.authorizer.policy.first_rules_for(&call.user, namespace, RULES_BYTES_MAX);
     if state.authorizer.authorizers.now().iter().any(|authorizer| matches!(authorizer, Authorizer::Webhook(_))) {
-        problems.push("webhook authorizer does not support user rule resolution".into());
+        problems.push("the list omits what a webhook authorizer allows".into());
     }
 
     let (paths, resources): (Vec<&Rule>, Vec<&Rule>) =

@@ -99,7 +99,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 fn validate(request: &Value, name: &str, account_uid: &str) -> Result<i64, Status> {
     let request_name = meta::name(request);
     if !request_name.is_empty() && request_name != name {
-        let error = FieldError::invalid("metadata.name", request_name, "must match the service account name");
+        let error =
+            FieldError::invalid("metadata.name", request_name, "must be empty or the name of the service account");
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
     }
     if ![account_uid, ""].contains(&meta::uid(request)) {
@@ -212,7 +213,7 @@ async fn bind(
     if claim == "pod" && meta::str_at(&object, &["spec", "serviceAccountName"]) != account {
         let pod_account = meta::str_at(&object, &["spec", "serviceAccountName"]);
         return Err(Status::bad_request(format!(
-            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name: {pod_account:?}"
+            "the token is for the service account {account:?}, but the pod runs as {pod_account:?}"
         )));
     }
     let actual_uid = meta::uid(&object);

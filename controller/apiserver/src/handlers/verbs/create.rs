@@ -45,7 +45,7 @@ pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
     let object_namespace = meta::namespace(object).to_string();
     let path_namespace = call.key_namespace();
     if call.kind.namespaced && path_namespace.is_empty() {
-        return Err(Status::bad_request("an empty namespace may not be set during creation"));
+        return Err(Status::bad_request("this kind of object needs a namespace"));
     }
     // The namespace of a cluster-scoped object is silently dropped.
     if call.kind.namespaced && !object_namespace.is_empty() && object_namespace != path_namespace {

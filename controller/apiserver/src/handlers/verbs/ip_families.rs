@@ -77,9 +77,7 @@ impl IpFamilySpec {
             |detail: &str| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &*self.policy, detail));
         if self.policy == SINGLE && self.families.len() > 1 {
             let subject = if self.ips.len() > 1 { "cluster IPs" } else { "IP families" };
-            reject_policy(&format!(
-                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {subject} are specified"
-            ));
+            reject_policy(&format!("several {subject} need the policy 'PreferDualStack' or 'RequireDualStack'"));
         } else if self.policy == REQUIRE && allowed.len() < 2 {
             reject_policy("this cluster is not configured for dual-stack services");
         }
@@ -96,7 +94,7 @@ impl IpFamilySpec {
         let mut reject_ips =
             |detail: &str| errors.push(FieldError::invalid("spec.clusterIPs", json!(self.ips), detail));
         if matches!(&self.ips[..], [first, second] if family_of(first) == family_of(second)) {
-            reject_ips("may specify no more than one IP for each IP family");
+            reject_ips("can have one IPv4 and one IPv6 address at most");
         } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(current, previous)| current != previous) {
             reject_ips("may not change once set");
         }
@@ -186,7 +184,7 @@ mod tests {
         check(ipv4, None, "RequireDualStack", Err("not configured for dual-stack"));
         check(ipv4, None, "IPv6", Err("not configured on this cluster"));
         check(both, None, "IPv4 IPv6", Err("multiple IP families"));
-        check(both, None, "PreferDualStack 10.43.0.5 10.43.0.6", Err("no more than one IP"));
+        check(both, None, "PreferDualStack 10.43.0.5 10.43.0.6", Err("one IPv4 and one IPv6 address at most"));
 
         let single = "SingleStack IPv4 10.43.0.5";
         let dual = "PreferDualStack IPv4 IPv6 10.43.0.5 fd43::5";

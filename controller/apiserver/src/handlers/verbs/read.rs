@@ -262,10 +262,7 @@ fn too_old(token: Option<&ContinueToken>, prefix: &str, range: &KeyRange) -> Sta
     }
 
     let mut status = Status::expired(
-        "The provided continue parameter is too old to display a consistent list result. You can start a new list without \
-         the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
-         Continuing with the provided token results in an inconsistent list - objects that were created, modified, or \
-         deleted between the time the first chunk was returned and now may show up in the list.",
+        "The list's revision is no longer kept. Start the list again, or continue with the token in this response, whose pages also show the changes made since the first one.",
     );
 
     let start =

@@ -41,7 +41,7 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
     let roots = if pem.is_empty() { SYSTEM_ROOTS.clone() } else { roots::store(certificates.clone()).into() };
     if roots.is_empty() {
         let reason = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
-        return Err(format!("unable to load root certificates: {reason}"));
+        return Err(format!("there is no CA to trust: {reason}"));
     }
 
     let identity = own(credentials)?.map(|pair| Arc::new(SingleCertAndKey::from(pair)) as _);

@@ -84,11 +84,10 @@ async fn finalize(client: Client, definitions: CrdCache, definition: Arc<Definit
         let (reason, message) = match outcome.await {
             Ok(0) => return,
             Ok(remaining) => {
-                let message =
-                    format!("could not confirm zero CustomResources remaining: {remaining} wait for their finalizers");
+                let message = format!("some objects of this kind remain: {remaining} wait for their finalizers");
                 ("InstanceDeletionCheck", message)
             }
-            Err(status) => ("InstanceDeletionFailed", format!("could not issue all deletes: {}", status.message)),
+            Err(status) => ("InstanceDeletionFailed", format!("deleting the objects of this kind: {}", status.message)),
         };
         if backoff >= REPORT_AFTER
             && let Err(status) = report_status(&client, &definition, reason, message).await

@@ -55,7 +55,7 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     let now = meta::format_time(client.outside().now());
     created["status"] = json!({"conditions": [{
         "type": service_ranges::READY, "status": "True", "lastTransitionTime": now, "reason": "",
-        "message": "Kubernetes default Service CIDR is ready",
+        "message": "Services can use this default range",
     }]});
     client.update_status(&kind, "", created).await.map(drop)
 }

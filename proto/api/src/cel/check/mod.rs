@@ -25,7 +25,7 @@ pub(super) type Types<'s> = HashMap<u64, Type<'s>>;
 /// Returns the type of an expression and of all its subexpressions.
 ///
 /// # Errors
-/// Returns the upstream error messages with source positions.
+/// Returns the error messages with source positions.
 pub(super) fn check<'s>(
     expression: &IdedExpr,
     source: &SourceInfo,
@@ -168,7 +168,7 @@ impl<'s> Checker<'s> {
             }
             Type::Schema(schema) => schema.0.field(name).unwrap_or_else(|| undefined(self)),
             Type::Named(ref type_name) if type_name.starts_with("Object") || type_name == "JSONPatch" => Type::Dyn,
-            other => self.report_error(id, format!("type '{other}' does not support field selection")),
+            other => self.report_error(id, format!("a value of type '{other}' has no fields")),
         }
     }
 
@@ -207,7 +207,7 @@ impl<'s> Checker<'s> {
     fn no_overload(&mut self, id: u64, name: &str, target: Option<&Type<'s>>, args: &[Type<'s>]) -> Type<'s> {
         let args = args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let target = target.map(|target| format!("{target}.")).unwrap_or_default();
-        self.report_error(id, format!("found no matching overload for '{name}' applied to '{target}({args})'"))
+        self.report_error(id, format!("no overload of '{name}' takes '{target}({args})'"))
     }
 
     /// The result type of operators whose operand types depend on each other, or `None` for other calls.
@@ -261,9 +261,7 @@ impl<'s> Checker<'s> {
             Type::Map(key, _) => *key,
             Type::Dyn => Type::Dyn,
             other => {
-                let message = format!(
-                    "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
-                );
+                let message = format!("only a list or a map can be iterated, not '{other}'");
                 self.report_error(comprehension.iter_range.id, message)
             }
         };

@@ -54,7 +54,7 @@ fn reports_errors_with_positions() {
         "ERROR: <input>:2:12: undefined field 'none'\n | object.spec.none == 1\n | ...........^",
     );
 
-    let message = "ERROR: <input>:1:22: found no matching overload for '_+_' applied to '(int, string)'\n \
+    let message = "ERROR: <input>:1:22: no overload of '_+_' takes '(int, string)'\n \
         | object.spec.replicas + 'a'\n | .....................^";
     check("object.spec.replicas + 'a'", message);
 

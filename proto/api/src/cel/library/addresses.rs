@@ -122,7 +122,7 @@ fn declare_cidr_functions(env: &mut Env) -> Result<(), DeclarationError> {
 }
 
 fn not_an_address(text: &CelString<'_>) -> ExecutionError {
-    function_error("ip", format!("IP Address {:?} parse error during conversion from string", text.inner()))
+    function_error("ip", format!("{:?} is not an IP address", text.inner()))
 }
 
 /// Parses an address. IPv4-mapped IPv6 addresses are rejected.
@@ -146,7 +146,7 @@ fn is_local_unicast(ip: IpAddr) -> bool {
 }
 
 fn range(text: &CelString<'_>) -> Result<(IpAddr, u8), ExecutionError> {
-    let message = || format!("network address parse error during conversion from string: {}", text.inner());
+    let message = || format!("not a CIDR range: {}", text.inner());
     split_cidr(text.inner()).ok_or_else(|| function_error("cidr", message()))
 }
 

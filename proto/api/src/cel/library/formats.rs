@@ -26,7 +26,7 @@ const FORMATS: [(&str, Validator); 13] = [
     ("dns1035LabelPrefix", |text| names::dns1035_label(&names::mask_trailing_dash(text))),
     ("labelValue", names::label_value),
     ("uri", |text| error_unless(split_url(text).is_some(), "invalid URI for request")),
-    ("uuid", |text| error_unless(is_uuid(text), "does not match the UUID format")),
+    ("uuid", |text| error_unless(is_uuid(text), "is not a UUID")),
     ("byte", |text| error_unless(skiff_types::base64::decode(text).is_some(), "invalid base64")),
     ("date", |text| error_unless(chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok(), "invalid date")),
     ("datetime", |text| error_unless(chrono::DateTime::parse_from_rfc3339(text).is_ok(), "invalid datetime")),

@@ -52,7 +52,7 @@ fn declare_arithmetic(env: &mut Env) -> Result<(), DeclarationError> {
 
     fn as_integer(amount: &Amount) -> Result<CelInt, ExecutionError> {
         let integer = amount.0.is_integer().then(|| amount.0.value().into());
-        integer.ok_or_else(|| function_error("asInteger", "cannot convert value to integer"))
+        integer.ok_or_else(|| function_error("asInteger", "the quantity has a fraction or is too large"))
     }
 
     fn as_approximate_float(amount: &Amount) -> CelDouble {

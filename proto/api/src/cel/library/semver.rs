@@ -40,13 +40,13 @@ impl Version {
         let is_word =
             |word: &&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         if let Some(invalid) = build.into_iter().flat_map(|build| build.split('.')).find(|word| !is_word(word)) {
-            return Err(format!("Invalid character(s) found in build meta data {invalid:?}"));
+            return Err(format!("the build identifier {invalid:?} needs letters, digits or hyphens, and nothing else"));
         }
 
         let identifier = |word: &str| match word.bytes().all(|byte| byte.is_ascii_digit()) {
             true if !word.is_empty() => number(word).map(Identifier::Number),
             _ if is_word(&word) => Ok(Identifier::Word(word.to_string())),
-            _ => Err(format!("Invalid character(s) found in prerelease {word:?}")),
+            _ => Err(format!("the pre-release identifier {word:?} needs letters, digits or hyphens, and nothing else")),
         };
         let pre_release = pre_release
             .into_iter()
@@ -62,7 +62,7 @@ impl Version {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(strip_leading_zeros).collect();
         if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
-            return Err("short version cannot contain PreRelease/Build meta data".into());
+            return Err("a version with a pre-release or build part needs all three numbers".into());
         }
         parts.resize(3, "0".into());
         Version::parse(&parts.join("."))

@@ -17,9 +17,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     }
 
     fn url(value: &CelString<'_>) -> Result<Url, ExecutionError> {
-        split_url(value.inner()).map(Url).ok_or_else(|| {
-            function_error("url", format!("URL parse error during conversion from string: {}", value.inner()))
-        })
+        split_url(value.inner()).map(Url).ok_or_else(|| function_error("url", format!("not a URL: {}", value.inner())))
     }
 
     fn get_scheme(url: &Url) -> CelString<'static> {

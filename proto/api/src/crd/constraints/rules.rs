@@ -103,9 +103,7 @@ impl Rule {
                     BUDGET_EXHAUSTED => error_text,
                     COST_LIMIT_EXCEEDED => {
                         scope.reset_budget(-1);
-                        format!(
-                            "'{error_text}': no further validation rules will be run due to call cost exceeds limit for rule: {rule_text}"
-                        )
+                        format!("'{error_text}': the remaining rules were not checked after this one: {rule_text}")
                     }
                     _ => format!("{error_text} evaluating rule: {rule_text}"),
                 };

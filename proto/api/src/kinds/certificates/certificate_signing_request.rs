@@ -136,12 +136,12 @@ fn signing_request(errors: &mut Vec<FieldError>, object: &Value) {
     }
 
     if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < EXPIRATION_SECONDS_MIN) {
-        let detail = "may not specify a duration less than 600 seconds (10 minutes)";
+        let detail = "must be at least 600";
         errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
 
     if check::text(spec, "signerName") == "kubernetes.io/legacy-unknown" {
-        let detail = "the legacy signerName is not allowed via this API version";
+        let detail = "this signer is no longer accepted; choose another";
         errors.push(FieldError::invalid(path.child("signerName"), check::text(spec, "signerName"), detail));
         return;
     }
@@ -152,13 +152,13 @@ fn signing_request(errors: &mut Vec<FieldError>, object: &Value) {
 fn signer_name(name: &str) -> Vec<String> {
     const BYTES_MAX: usize = 253 + 1 + 63 + 1 + 253;
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
-        return vec!["must be a fully qualified domain and path of the form 'example.com/signer-name'".into()];
+        return vec!["must have the form DOMAIN/NAME, such as 'example.com/signer'".into()];
     };
 
     let labels = domain.split('.').flat_map(names::dns1123_label);
     let mut problems: Vec<String> = labels.chain(path.split('.').flat_map(names::dns1123_subdomain)).take(1).collect();
     if !domain.contains('.') {
-        problems.push("should be a domain with at least two segments separated by dots".into());
+        problems.push("needs a domain with a dot, such as example.com".into());
     }
     if domain.len() > 253 || name.len() > BYTES_MAX {
         problems.push(format!("may not be more than {BYTES_MAX} bytes, with a domain of at most 253"));

@@ -44,13 +44,13 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path, depth: usi
         one_of(errors, schema, "type", path, &TYPES);
     }
     if flag(schema, "uniqueItems") {
-        let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        let detail = "is not supported; use x-kubernetes-list-type: set";
         errors.push(FieldError::forbidden(path.child("uniqueItems"), detail));
     }
     if let Some(pattern) = some(schema, "pattern").and_then(Value::as_str)
         && let Some(error) = Pattern::new(pattern).problem()
     {
-        let detail = format!("must be a valid regular expression, but isn't: {error}");
+        let detail = format!("the regular expression is invalid: {error}");
         errors.push(FieldError::invalid(path.child("pattern"), pattern, detail));
     }
 
@@ -82,10 +82,10 @@ fn check_supported(errors: &mut Errors, schema: &Value, path: &Path) -> bool {
         }
     }
     if some(schema, "items").is_some_and(|items| !items.is_object()) {
-        errors.push(FieldError::forbidden(path.child("items"), "items must be a schema object and not an array"));
+        errors.push(FieldError::forbidden(path.child("items"), "must be one schema, which applies to every item"));
     }
     if some(schema, PRESERVE).is_some_and(|value| *value == false) {
-        errors.push(FieldError::invalid(path.child(PRESERVE), false, "must be true or undefined"));
+        errors.push(FieldError::invalid(path.child(PRESERVE), false, "cannot be false; leave it out instead"));
     }
 
     errors.len() == error_count
@@ -95,7 +95,7 @@ fn additional_properties(errors: &mut Errors, schema: &Value, path: &Path) {
     let detail = match some(schema, "additionalProperties") {
         Some(Value::Bool(false)) => "additionalProperties cannot be set to false",
         Some(other) if !other.is_boolean() && !other.is_object() => "must be a schema or true",
-        Some(_) if is_set(schema, "properties") => "additionalProperties and properties are mutual exclusive",
+        Some(_) if is_set(schema, "properties") => "set properties or additionalProperties, not both",
         _ => return,
     };
     errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
@@ -133,7 +133,7 @@ fn topology(errors: &mut Errors, schema: &Value, path: &Path) {
     };
     match (list_type, granular_key) {
         ("set", Some(key)) => {
-            let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+            let detail = format!("the items of a list with {LIST_TYPE}=set must be atomic");
             errors.push(FieldError::invalid(items_path.child(key), shown(items, LIST_TYPE), detail));
         }
         ("map", _) => map_keys(errors, schema, path),
@@ -144,16 +144,19 @@ fn topology(errors: &mut Errors, schema: &Value, path: &Path) {
 /// The items of a map list must be objects whose keys are scalars that are always present.
 fn map_keys(errors: &mut Errors, schema: &Value, path: &Path) {
     if !is_set(schema, MAP_KEYS) {
-        errors.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
+        errors.push(FieldError::required(path.child(MAP_KEYS), format!("a list with {LIST_TYPE}=map needs its keys")));
     }
 
     let items_path = path.child("items");
     let Some(items) = some(schema, "items") else {
-        return errors.push(FieldError::required(items_path, format!("must have a schema if {LIST_TYPE} is map")));
+        return errors.push(FieldError::required(
+            items_path,
+            format!("a list with {LIST_TYPE}=map needs a schema for its items"),
+        ));
     };
     let is_object = text(items, "type") == "object";
     if !is_object {
-        let detail = format!("must be object if parent array's {LIST_TYPE} is map");
+        let detail = format!("the items of a list with {LIST_TYPE}=map must be objects");
         errors.push(FieldError::invalid(items_path.child("type"), text(items, "type"), detail));
     }
 
@@ -174,7 +177,7 @@ fn map_keys(errors: &mut Errors, schema: &Value, path: &Path) {
             errors.push(FieldError::invalid(key_path.child("type"), text(property, "type"), detail));
         }
         if !required_keys.contains(key) && some(property, "default").is_none() {
-            let detail = format!("{prefix} must have a default or be a required property");
+            let detail = format!("{prefix} has to be required or have a default");
             errors.push(FieldError::required(key_path.child("default"), detail));
         }
         if flag(property, "nullable") {

@@ -91,14 +91,13 @@ pub(crate) fn spec(errors: &mut Errors, object: &Value) {
         }
     }
     if flag(&spec, "preserveUnknownFields") {
-        let detail =
-            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+        let detail = "is no longer supported; use x-kubernetes-preserve-unknown-fields in each version's schema";
         errors.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
     }
 
     let names: HashSet<&str> = versions.iter().map(|version| text(version, "name")).collect();
     if names.len() < versions.len() {
-        errors.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
+        errors.push(FieldError::invalid_without_value(path.child("versions"), "two versions have the same name"));
     }
     if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
         let detail = "set `storage` to true on one version and to false on all others";
@@ -164,7 +163,7 @@ fn group(errors: &mut Errors, group: &str, path: &Path) {
     {
         errors.push(FieldError::invalid(path, group, problems.join(",")));
     } else if !group.contains('.') {
-        errors.push(FieldError::invalid(path, group, "should be a domain with at least one dot"));
+        errors.push(FieldError::invalid(path, group, "needs a domain with a dot, such as example.com"));
     }
 }
 
@@ -176,7 +175,7 @@ fn version(errors: &mut Errors, version: &Value, path: &Path) {
     }
 
     if some(version, "deprecationWarning").is_some() && !flag(version, "deprecated") {
-        let detail = "can only be set for deprecated versions";
+        let detail = "applies only if deprecated is true";
         errors.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
     }
     let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
@@ -193,10 +192,10 @@ fn field_path(errors: &mut Errors, object: &Value, key: &str, roots: &[&str], ob
     let fields = JsonPath::parse(path).ok().and_then(|parsed| parsed.fields().map(|fields| fields.join(".")));
     let problem = match fields {
         _ if path.contains('[') => "should not contain \"[]\" or array index notation".to_string(),
-        None => "should be a json path under the object, such as .spec.replicas".to_string(),
+        None => "must be a path in the object, such as .spec.replicas".to_string(),
         Some(_) if !roots.iter().any(|root| path.starts_with(root)) => {
             let root_names: Vec<String> = roots.iter().map(|root| root.trim_end_matches('.').to_string()).collect();
-            format!("should be a json path under {}", root_names.join(" or "))
+            format!("must be a path below {}", root_names.join(" or "))
         }
         Some(_) => return,
     };
@@ -269,7 +268,7 @@ fn selectable(errors: &mut Errors, fields: &[Value], schema: Option<&Value>, pat
             let detail = "is an invalid path: must be a string, boolean or integer field in the schema";
             errors.push(FieldError::invalid(selector_path, json_path, detail));
         } else if names[0] == "metadata" {
-            errors.push(FieldError::invalid(selector_path, json_path, "must not point to fields in metadata"));
+            errors.push(FieldError::invalid(selector_path, json_path, "cannot be a path below .metadata"));
         } else if !seen.insert(json_path) {
             errors.push(FieldError::duplicate(selector_path, json_path));
         }
@@ -306,7 +305,7 @@ fn name_formats(errors: &mut Errors, names: &Value, path: &Path) {
         let value = text(names, key);
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(&value.to_lowercase()) };
         if !problems.is_empty() {
-            let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+            let detail = format!("is not a valid name, even in lower case: {}", problems.join(","));
             errors.push(FieldError::invalid(path.child(key), value, detail));
         }
     }
@@ -324,7 +323,7 @@ fn name_formats(errors: &mut Errors, names: &Value, path: &Path) {
     let kind = text(names, "kind");
     let list_kind = text(names, "listKind");
     if !kind.is_empty() && kind == list_kind {
-        errors.push(FieldError::invalid(path.child("listKind"), list_kind, "kind and listKind may not be the same"));
+        errors.push(FieldError::invalid(path.child("listKind"), list_kind, "must differ from kind"));
     }
 }
 
@@ -339,15 +338,14 @@ fn conversion(errors: &mut Errors, conversion: &Value, path: &Path) {
     if text(conversion, "strategy") != "Webhook" {
         for (is_set, setting_path) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)] {
             if is_set {
-                errors
-                    .push(FieldError::forbidden(setting_path, "should not be set when strategy is not set to Webhook"));
+                errors.push(FieldError::forbidden(setting_path, "applies only to the strategy Webhook"));
             }
         }
         return;
     }
 
     match config {
-        None => errors.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
+        None => errors.push(FieldError::required(config_path, "the strategy Webhook needs it")),
         Some(config) => super::webhooks::client(errors, config, &config_path),
     }
     super::webhooks::review_versions(errors, versions, &versions_path);
@@ -375,7 +373,11 @@ pub(crate) fn stored_versions(errors: &mut Errors, object: &Value) {
         let name = text(version, "name");
         let is_stored = unmatched.remove(name);
         if !is_stored && flag(version, "storage") {
-            return errors.push(FieldError::invalid(path, stored, format!("must have the storage version {name}")));
+            return errors.push(FieldError::invalid(
+                path,
+                stored,
+                format!("lacks {name}, in which objects are stored"),
+            ));
         }
     }
 }

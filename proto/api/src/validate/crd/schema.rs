@@ -24,7 +24,7 @@ enum Level {
 pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path) {
     let initial_count = errors.len();
     if flag(schema, "nullable") {
-        errors.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
+        errors.push(FieldError::forbidden(path.child("nullable"), "the object itself cannot be null"));
     }
 
     // This also bounds the recursion depth of the checks below.
@@ -79,13 +79,13 @@ fn kind(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
         errors.push(FieldError::invalid(type_path, kind, format!("must be object if {EMBEDDED} is true")));
     } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING)) && !flag(schema, PRESERVE) {
         let detail = match level {
-            Level::Root => "must not be empty at the root",
-            Level::Item => "must not be empty for specified array items",
-            Level::Field => "must not be empty for specified object fields",
+            Level::Root => "the root of the schema needs a type",
+            Level::Item => "the items of a list need a type",
+            Level::Field => "each property needs a type",
         };
         errors.push(FieldError::required(type_path, detail));
     } else if level == Level::Root && !matches!(kind, "" | "object") {
-        errors.push(FieldError::invalid(type_path, kind, "must be object at the root"));
+        errors.push(FieldError::invalid(type_path, kind, "the root of the schema must have the type object"));
     }
 }
 
@@ -96,7 +96,7 @@ fn resource(errors: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
         errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
     }
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && !is_set(schema, "properties") {
-        let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
+        let detail = format!("an object with {EMBEDDED} needs properties or {PRESERVE}");
         errors.push(FieldError::required(path.child("properties"), detail));
     }
 
@@ -123,8 +123,7 @@ fn resource(errors: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
                 || restricting_keywords.iter().any(|key| is_set(subschema, key))
         };
         if is_root && name == "metadata" && restricts_more() {
-            let detail =
-                "must not specify anything other than name and generateName, but metadata is implicitly specified";
+            let detail = "a schema can restrict only name and generateName of the metadata";
             errors.push(FieldError::forbidden(property_path, detail));
         }
     }
@@ -174,13 +173,16 @@ fn check_composition_branch(errors: &mut Errors, schema: &Value, path: &Path, al
     ];
 
     for key in DESCRIBING.into_iter().filter(|key| is_set(schema, key)) {
-        errors.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
+        errors.push(FieldError::forbidden(path.child(key), "is not allowed inside allOf, anyOf, oneOf or not"));
     }
 
     for (name, subschema) in entries(schema, "properties") {
         let property_path = path.child("properties").key(name);
         if name == "metadata" {
-            errors.push(FieldError::forbidden(&property_path, "must not be specified in a nested context"));
+            errors.push(FieldError::forbidden(
+                &property_path,
+                "metadata cannot be restricted inside allOf, anyOf, oneOf or not",
+            ));
         }
         check_composition_branch(errors, subschema, &property_path, false);
     }
@@ -208,7 +210,7 @@ fn check_declared(errors: &mut Errors, schema: &Value, path: &Path, outer: &Valu
             Some(declared) => check_declared(errors, subschema, &subschema_path, declared, &declared_path),
             None => errors.push(FieldError::required(
                 declared_path,
-                format!("because it is defined in {}", String::from(subschema_path)),
+                format!("declare it here too, since {} uses it", String::from(subschema_path)),
             )),
         }
     }
@@ -225,7 +227,11 @@ fn defaults(errors: &mut Errors, schema: &Value, path: &Path) {
             errors.push(FieldError::invalid(&default_path, default.clone(), format!("must be of type {kind}")));
         }
         if has_unknown_fields(schema, default) {
-            errors.push(FieldError::invalid(&default_path, default.clone(), "must not have unknown fields"));
+            errors.push(FieldError::invalid(
+                &default_path,
+                default.clone(),
+                "has fields that the schema does not declare",
+            ));
         }
         let full_path = |field: &str| {
             if field.is_empty() || field == "<nil>" { default_path.clone() } else { format!("{default_path}.{field}") }
@@ -292,12 +298,12 @@ mod tests {
         };
 
         check(json!({"type": "string"}), &[]);
-        check(json!({}), &[(".type", "must not be empty for specified object fields")]);
+        check(json!({}), &[(".type", "each property needs a type")]);
         check(json!({"x-kubernetes-preserve-unknown-fields": true}), &[]);
         check(json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}), &[]);
         check(json!({"type": "array"}), &[(".items", "must be specified")]);
-        check(json!({"type": "array", "items": {}}), &[(".items.type", "must not be empty for specified array items")]);
-        check(json!({"type": "string", "pattern": "("}), &[(".pattern", "must be a valid regular expression")]);
+        check(json!({"type": "array", "items": {}}), &[(".items.type", "the items of a list need a type")]);
+        check(json!({"type": "string", "pattern": "("}), &[(".pattern", "the regular expression is invalid")]);
         check(
             json!({"type": "array", "uniqueItems": true, "items": {"type": "string"}}),
             &[(".uniqueItems", "quadratic")],
@@ -332,7 +338,10 @@ mod tests {
         };
 
         check(by_key(json!({"type": "string", "default": ""})), &[]);
-        check(by_key(json!({"type": "string"})), &[(".items.properties[k].default", "must have a default or be")]);
+        check(
+            by_key(json!({"type": "string"})),
+            &[(".items.properties[k].default", "has to be required or have a default")],
+        );
         check(
             by_key(json!({"type": "string", "default": "", "nullable": true})),
             &[(".items.properties[k].nullable", "cannot be nullable")],
@@ -346,15 +355,15 @@ mod tests {
 
         check(
             object(json!({"additionalProperties": {"type": "string"}})),
-            &[(".additionalProperties", "mutual exclusive")],
+            &[(".additionalProperties", "or additionalProperties, not both")],
         );
         check(object(json!({"anyOf": [{"required": ["a"]}]})), &[]);
         check(
             object(json!({"anyOf": [{"properties": {"a": {"type": "string"}}}]})),
-            &[(".anyOf[0].properties[a].type", "must be empty to be structural")],
+            &[(".anyOf[0].properties[a].type", "is not allowed inside allOf, anyOf, oneOf or not")],
         );
         check(object(json!({"allOf": [{"properties": {"b": {"maxLength": 1}}}]})), &[]);
-        check(object(json!({"default": {"b": 5}})), &[(".default", "must not have unknown fields")]);
+        check(object(json!({"default": {"b": 5}})), &[(".default", "has fields that the schema does not declare")]);
         check(object(json!({"default": {"a": 5}})), &[(".default.a", "must be of type string")]);
 
         let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,

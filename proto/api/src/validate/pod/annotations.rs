@@ -35,9 +35,9 @@ pub(super) fn values(errors: &mut Errors, pod: &Value, path: &Path) {
                 invalid("invalid AppArmor profile name: use runtime/default, unconfined or localhost/NAME");
             }
         } else if key == MIRROR && text(spec, "nodeName").is_empty() {
-            invalid("must set spec.nodeName if mirror pod annotation is set");
+            invalid("a mirror pod needs spec.nodeName");
         } else if key == DELETION_COST && !is_deletion_cost(value) {
-            invalid("must be a 32bit integer");
+            invalid("must be a whole number that fits into 32 bits");
         } else if key == TOLERATIONS && !value.is_empty() {
             match skiff_json::from_str::<Vec<Value>>(value) {
                 Ok(tolerations) => scheduling::tolerations(errors, &tolerations, &path.child(key)),
@@ -47,7 +47,11 @@ pub(super) fn values(errors: &mut Errors, pod: &Value, path: &Path) {
             if let Some(file) = value.strip_prefix("localhost/") {
                 local_descending_path(errors, file, &path.child(key));
             } else if seccomp_profile(value).is_none() {
-                errors.push(FieldError::invalid(path.child(key), value, "must be a valid seccomp profile"));
+                errors.push(FieldError::invalid(
+                    path.child(key),
+                    value,
+                    "use runtime/default, unconfined or localhost/PATH",
+                ));
             }
         }
     }

@@ -58,12 +58,12 @@ pub(crate) fn init_containers(errors: &mut Errors, context: &Context, spec_path:
         }
         if !is_sidecar {
             if some(container, "lifecycle").is_some() {
-                let detail = "may not be set for init containers without restartPolicy=Always";
+                let detail = "an init container can have it only as a sidecar, with restartPolicy: Always";
                 errors.push(FieldError::forbidden(container_path.child("lifecycle"), detail));
             }
             for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
                 if some(container, probe).is_some() {
-                    let detail = "may not be set for init containers without restartPolicy=Always";
+                    let detail = "an init container can have it only as a sidecar, with restartPolicy: Always";
                     errors.push(FieldError::forbidden(container_path.child(probe), detail));
                 }
             }
@@ -103,24 +103,22 @@ pub(crate) fn ephemeral_containers(errors: &mut Errors, context: &Context, spec_
 
         for field in FORBIDDEN {
             if some(container, field).is_some() {
-                errors.push(FieldError::forbidden(
-                    container_path.child(field),
-                    "cannot be set for an Ephemeral Container",
-                ));
+                errors
+                    .push(FieldError::forbidden(container_path.child(field), "does not apply to ephemeral containers"));
             }
         }
         let resources = some(container, "resources");
         if resources.is_some_and(|resources| resources.as_object().is_some_and(|members| !members.is_empty())) {
             errors.push(FieldError::forbidden(
                 container_path.child("resources"),
-                "cannot be set for an Ephemeral Container",
+                "does not apply to ephemeral containers",
             ));
         }
         for (mount_index, mount) in list(container, "volumeMounts").iter().enumerate() {
             for field in ["subPath", "subPathExpr"] {
                 if !text(mount, field).is_empty() {
                     let mount_field_path = container_path.child("volumeMounts").index(mount_index).child(field);
-                    errors.push(FieldError::forbidden(mount_field_path, "cannot be set for an Ephemeral Container"));
+                    errors.push(FieldError::forbidden(mount_field_path, "does not apply to ephemeral containers"));
                 }
             }
         }
@@ -210,10 +208,10 @@ fn mounts(errors: &mut Errors, container: &Value, context: &Context, path: &Path
             errors.push(FieldError::invalid(mount_path.child("mountPath"), target, "must be unique"));
         }
         if device_names.contains(name) {
-            errors.push(FieldError::invalid(mount_path.child("name"), name, "must not already exist in volumeDevices"));
+            errors.push(FieldError::invalid(mount_path.child("name"), name, "volumeDevices also uses this volume"));
         }
         if device_paths.contains(target) {
-            let detail = "must not already exist as a path in volumeDevices";
+            let detail = "volumeDevices also uses this path";
             errors.push(FieldError::invalid(mount_path.child("mountPath"), target, detail));
         }
 
@@ -253,7 +251,7 @@ fn recursive_read_only(errors: &mut Errors, mount: &Value, path: &Path) {
                 errors.push(FieldError::forbidden(&option_path, "may only be specified when readOnly is true"));
             }
             if some(mount, "mountPropagation").is_some_and(|propagation| propagation != "None") {
-                let detail = "may only be specified when mountPropagation is None or not specified";
+                let detail = "works only without mount propagation";
                 errors.push(FieldError::forbidden(&option_path, detail));
             }
         }
@@ -292,17 +290,17 @@ fn devices(errors: &mut Errors, container: &Value, context: &Context, path: &Pat
             errors.push(FieldError::invalid(
                 device_path.child("devicePath"),
                 target,
-                "can not contain backsteps ('..')",
+                "cannot have '..' as a part of the path",
             ));
         } else {
             seen_paths.insert(target);
         }
 
         if mount_names.contains(name) {
-            errors.push(FieldError::invalid(device_path.child("name"), name, "must not already exist in volumeMounts"));
+            errors.push(FieldError::invalid(device_path.child("name"), name, "volumeMounts also uses this volume"));
         }
         if mount_paths.contains(target) {
-            let detail = "must not already exist as a path in volumeMounts";
+            let detail = "volumeMounts also uses this path";
             errors.push(FieldError::invalid(device_path.child("devicePath"), target, detail));
         }
         seen_names.insert(name);
@@ -329,7 +327,7 @@ fn resize_policy(errors: &mut Errors, container: &Value, context: &Context, path
             other => errors.push(FieldError::not_supported(path, other, &["NotRequired", "RestartContainer"])),
         }
         if text(context.spec, "restartPolicy") == "Never" && text(policy, "restartPolicy") != "NotRequired" {
-            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let detail = "a pod that never restarts can only have 'NotRequired'";
             errors.push(FieldError::invalid(path, text(policy, "restartPolicy"), detail));
         }
     }

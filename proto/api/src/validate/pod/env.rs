@@ -216,11 +216,7 @@ pub(super) fn file_volumes(errors: &mut Errors, spec: &Value, path: &Path) {
             match volumes.get(name) {
                 None => errors.push(FieldError::not_found(volume_name_path, name)),
                 Some(volume) if some(volume, "emptyDir").is_some() => {}
-                Some(_) => errors.push(FieldError::invalid(
-                    volume_name_path,
-                    name,
-                    "referenced volume must be of type emptyDir",
-                )),
+                Some(_) => errors.push(FieldError::invalid(volume_name_path, name, "must name an emptyDir volume")),
             }
         }
     }

@@ -42,10 +42,13 @@ pub(crate) fn create(errors: &mut Errors, pod: &Value) {
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     if !list(spec, "ephemeralContainers").is_empty() {
-        errors.push(FieldError::forbidden(path.child("ephemeralContainers"), "cannot be set on create"));
+        errors.push(FieldError::forbidden(
+            path.child("ephemeralContainers"),
+            "can only be added to an existing pod, as `kubectl debug` does",
+        ));
     }
     if !text(spec, "nodeName").is_empty() && !list(spec, "schedulingGates").is_empty() {
-        let detail = "cannot be set until all schedulingGates have been cleared";
+        let detail = "a pod with schedulingGates cannot have a node yet";
         errors.push(FieldError::forbidden(path.child("nodeName"), detail));
     }
 }
@@ -66,7 +69,7 @@ pub(crate) fn common_rules(errors: &mut Errors, pod: &Value) {
                 if some(source, "serviceAccountToken").is_some() {
                     let source_path =
                         path.child("volumes").index(i).child("projected").child("sources").index(source_index);
-                    let detail = "must not be specified when serviceAccountName is not set";
+                    let detail = "needs a serviceAccountName";
                     errors.push(FieldError::forbidden(source_path.child("serviceAccountToken"), detail));
                 }
             }
@@ -78,7 +81,7 @@ pub(crate) fn common_rules(errors: &mut Errors, pod: &Value) {
             let image = text(container, "image");
             if image != image.trim() {
                 let image_path = path.child(name).index(i).child("image");
-                errors.push(FieldError::invalid(image_path, image, "must not have leading or trailing whitespace"));
+                errors.push(FieldError::invalid(image_path, image, "remove the white space around the name"));
             }
         }
     }
@@ -96,7 +99,7 @@ pub(crate) fn template(errors: &mut Errors, template: &Value, path: &Path) {
     annotations::match_fields(errors, template, &path.child("spec"));
     if !list(spec, "ephemeralContainers").is_empty() {
         let ephemeral_path = path.child("spec").child("ephemeralContainers");
-        errors.push(FieldError::forbidden(ephemeral_path, "ephemeral containers not allowed in pod template"));
+        errors.push(FieldError::forbidden(ephemeral_path, "a template cannot have ephemeral containers"));
     }
 }
 

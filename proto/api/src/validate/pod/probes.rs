@@ -47,7 +47,7 @@ pub(crate) fn lifecycle(errors: &mut Errors, container: &Value, context: &Contex
     let Some(signal) = some(lifecycle, "stopSignal").and_then(Value::as_str) else { return };
     match some(context.spec, "os").map(|os| text(os, "name")) {
         None => {
-            let detail = "may not be set for containers with empty `spec.os.name`";
+            let detail = "needs `spec.os.name`";
             errors.push(FieldError::forbidden(path.child("stopSignal"), detail));
         }
         Some("windows") => one_of(errors, lifecycle, "stopSignal", &path, &["SIGKILL", "SIGTERM"]),

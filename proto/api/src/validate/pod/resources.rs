@@ -61,10 +61,18 @@ pub(crate) fn resource_name(errors: &mut Errors, name: &str, path: &Path) {
     invalid_all(errors, path, name, names::qualified_name(name));
     if !name.contains('/') {
         if !STANDARD.contains(&name) && !name.starts_with(HUGE_PAGES) {
-            errors.push(FieldError::invalid(path, name, "must be a standard resource for containers"));
+            errors.push(FieldError::invalid(
+                path,
+                name,
+                "use cpu, memory, ephemeral-storage, hugepages-SIZE or a name with a domain",
+            ));
         }
     } else if !is_native(name) && !is_extended(name) {
-        errors.push(FieldError::invalid(path, name, "doesn't follow extended resource name standard"));
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "is not a valid name for an extended resource, such as example.com/gpu",
+        ));
     }
 }
 
@@ -83,7 +91,7 @@ fn page_multiple(errors: &mut Errors, name: &str, value: &Value, path: &Path) {
     let (Some(size), Some(quantity)) = (name.strip_prefix(HUGE_PAGES), Quantity::from_value(value)) else { return };
     let size = Quantity::parse(size).ok().filter(|size| size.sign() == Ordering::Greater && size.is_integer());
     if size.is_none_or(|size| quantity.value() % size.value() != 0) {
-        let detail = format!("{quantity} is not positive integer multiple of {name}");
+        let detail = format!("{quantity} is not a whole number of the pages of {name}");
         errors.push(FieldError::invalid(path, quantity.to_string(), detail));
     }
 }
@@ -124,7 +132,7 @@ fn requirements_named(
     }
 
     if has_huge_pages && !has_cpu_or_memory {
-        errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
+        errors.push(FieldError::forbidden(path, "huge pages need a request or limit of cpu or memory beside them"));
     }
 }
 
@@ -139,7 +147,7 @@ fn within_limit(
     let Some(request) = Quantity::from_value(value) else { return };
     let Some(limit) = limits.and_then(|limits| limits.get(name)).and_then(Quantity::from_value) else {
         if !can_overcommit(name) {
-            errors.push(FieldError::required(limits_path, "Limit must be set for non overcommitable resources"));
+            errors.push(FieldError::required(limits_path, "this resource needs a limit that equals its request"));
         }
         return;
     };
@@ -162,7 +170,7 @@ pub(crate) fn pod_level(errors: &mut Errors, spec: &Value, claims: &HashSet<&str
     }
 
     if some(resources, "claims").is_some() {
-        errors.push(FieldError::forbidden(path.child("claims"), "claims may not be set for Resources at pod-level"));
+        errors.push(FieldError::forbidden(path.child("claims"), "only a container's resources can have claims"));
     }
     requirements_named(errors, resources, &path, |errors, name, resource_path| {
         if !is_pod_level(name) {
@@ -175,7 +183,7 @@ pub(crate) fn pod_level(errors: &mut Errors, spec: &Value, claims: &HashSet<&str
         let totals = container_totals(spec.as_object(), kind);
         for (name, total) in totals.iter().filter(|(name, _)| kind == "requests" || name.starts_with(HUGE_PAGES)) {
             if let Some(pod_amount) = quantity(field(resources, kind), name).filter(|pod_amount| pod_amount < total) {
-                let detail = format!("must be greater than or equal to aggregate container {kind} of {total}");
+                let detail = format!("must cover the containers' {kind}, which add up to {total}");
                 errors.push(FieldError::invalid(path.child(kind).key(name), pod_amount.to_string(), detail));
             }
         }
@@ -187,7 +195,7 @@ pub(crate) fn pod_level(errors: &mut Errors, spec: &Value, claims: &HashSet<&str
                 (Quantity::from_value(limit), quantity(field(resources, "limits"), name))
                 && limit > pod_limit
             {
-                let detail = format!("must be less than or equal to pod limits of {pod_limit}");
+                let detail = format!("exceeds the pod's limit of {pod_limit}");
                 errors.push(FieldError::invalid(container_path.key(name).child("limits"), limit.to_string(), detail));
             }
         }
@@ -214,7 +222,7 @@ pub(crate) fn claim_references(errors: &mut Errors, resources: &Value, pod_claim
         seen.insert((name, request));
         if !pod_claims.contains(name) {
             let mut error = FieldError::not_found(&claim_path, name);
-            error.detail = "must be one of the names in pod.spec.resourceClaims".into();
+            error.detail = "the pod's spec.resourceClaims has no such entry".into();
             errors.push(error);
         }
     }
@@ -238,11 +246,11 @@ pub(crate) fn claims(errors: &mut Errors, spec: &Value, spec_path: &Path) {
         let template_name = some(claim, "resourceClaimTemplateName");
         match (claim_name, template_name) {
             (Some(_), Some(_)) => {
-                let detail = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";
+                let detail = "set `resourceClaimName` or `resourceClaimTemplateName`, not both";
                 errors.push(FieldError::invalid(&claim_path, claim.clone(), detail));
             }
             (None, None) => {
-                let detail = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`";
+                let detail = "set `resourceClaimName` or `resourceClaimTemplateName`";
                 errors.push(FieldError::invalid(&claim_path, claim.clone(), detail));
             }
             _ => {}

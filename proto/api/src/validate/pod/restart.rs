@@ -15,7 +15,7 @@ pub(crate) fn policy(errors: &mut Errors, container: &Value, path: &Path) {
     one_of_if_set(errors, container, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
     let rules = list(container, "restartPolicyRules");
     if !rules.is_empty() && some(container, "restartPolicy").is_none() {
-        let detail = "must specify restartPolicy when restart rules are used";
+        let detail = "a container with restartPolicyRules needs it";
         errors.push(FieldError::required(path.child("restartPolicy"), detail));
     }
     if rules.len() > RULES_MAX {

@@ -72,7 +72,7 @@ fn match_label_keys(errors: &mut Errors, term: &Value, path: &Path) {
     let selector = some(term, "labelSelector");
     for name in ["matchLabelKeys", "mismatchLabelKeys"].into_iter().filter(|name| !list(term, name).is_empty()) {
         if selector.is_none() {
-            errors.push(FieldError::forbidden(path.child(name), "must not be specified when labelSelector is not set"));
+            errors.push(FieldError::forbidden(path.child(name), "applies only together with a labelSelector"));
             continue;
         }
         for (i, key) in strings(term, name).enumerate() {
@@ -87,13 +87,13 @@ fn match_label_keys(errors: &mut Errors, term: &Value, path: &Path) {
     for key in list(selector, "matchExpressions").iter().map(|requirement| text(requirement, "key")) {
         let is_repeated = !seen.insert(key);
         if is_repeated && let Some(i) = keys.get(key) {
-            errors.push(FieldError::invalid(path.index(*i), key, "exists in both matchLabelKeys and labelSelector"));
+            errors.push(FieldError::invalid(path.index(*i), key, "the labelSelector already has this key"));
         }
     }
 
     let mismatched: HashSet<&str> = strings(term, "mismatchLabelKeys").collect();
     for (i, key) in strings(term, "matchLabelKeys").enumerate().filter(|(_, key)| mismatched.contains(key)) {
-        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+        let detail = "mismatchLabelKeys also has this key";
         errors.push(FieldError::invalid(path.child("matchLabelKeys").index(i), key, detail));
     }
 }

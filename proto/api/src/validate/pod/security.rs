@@ -77,7 +77,7 @@ fn sysctls(errors: &mut Errors, context: &Value, spec: &Value, path: &Path) {
             errors.push(FieldError::invalid(
                 &name_path,
                 name,
-                format!("may not be specified when '{host_field}' is true"),
+                format!("would change the node's own setting, because '{host_field}' is true"),
             ));
         }
     }
@@ -113,7 +113,7 @@ fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
     let profile_path = path.child("seccompProfile");
     match text(profile, "type") {
         "" => {
-            errors.push(FieldError::required(profile_path.child("type"), "type is required when seccompProfile is set"))
+            errors.push(FieldError::required(profile_path.child("type"), "use RuntimeDefault, Localhost or Unconfined"))
         }
         "Localhost" | "RuntimeDefault" | "Unconfined" => {}
         other => {
@@ -137,7 +137,7 @@ fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
             local_descending_path(errors, file.as_str().unwrap_or_default(), &profile_path.child("localhostProfile"));
         }
         (_, Some(file)) => {
-            let detail = "can only be set when seccomp type is Localhost";
+            let detail = "applies only to the type Localhost";
             errors.push(FieldError::invalid(profile_path.child("localhostProfile"), file.clone(), detail));
         }
         _ => {}
@@ -156,7 +156,7 @@ fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
                 errors.push(FieldError::required(profile_path.child("localhostProfile"), detail));
             }
             Some(name) if name.trim() != name => {
-                let detail = "must not be padded with whitespace";
+                let detail = "remove the white space around the name";
                 errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name, detail));
             }
             Some("") => {
@@ -167,12 +167,13 @@ fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
         },
         "RuntimeDefault" | "Unconfined" => {
             if let Some(name) = localhost_profile {
-                let detail = "can only be set when AppArmor type is Localhost";
+                let detail = "applies only to the type Localhost";
                 errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name.clone(), detail));
             }
         }
-        "" => errors
-            .push(FieldError::required(profile_path.child("type"), "type is required when appArmorProfile is set")),
+        "" => {
+            errors.push(FieldError::required(profile_path.child("type"), "use RuntimeDefault, Localhost or Unconfined"))
+        }
         other => {
             errors.push(FieldError::not_supported(
                 profile_path.child("type"),
@@ -191,7 +192,7 @@ pub(crate) fn container(errors: &mut Errors, context: &Value, pod: &Context, pat
     one_of_if_set(errors, context, "procMount", path, &["Default", "Unmasked"]);
     let uses_host_users = some(pod.spec, "hostUsers").and_then(Value::as_bool).unwrap_or(true);
     if uses_host_users && text(context, "procMount") == "Unmasked" {
-        let detail = "`hostUsers` must be false to use `Unmasked`";
+        let detail = "`Unmasked` needs `hostUsers: false`";
         errors.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
 

@@ -19,7 +19,7 @@ pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
     let status = field(new, "status");
     let path = Path::new("status");
     if meta::str_at(old, &["spec", "nodeName"]) != text(spec, "nodeName") {
-        errors.push(FieldError::forbidden(path.child("nodeName"), "may not be changed directly"));
+        errors.push(FieldError::forbidden(path.child("nodeName"), "only a binding can change it"));
     }
     formatted_or_empty(errors, status, "nominatedNodeName", &path, names::dns1123_subdomain);
     non_negative(errors, status, "observedGeneration", &path);
@@ -31,7 +31,7 @@ pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
     if let Some(first) = list(status, "hostIPs").first().map(|entry| text(entry, "ip"))
         && first != text(status, "hostIP")
     {
-        errors.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
+        errors.push(FieldError::invalid("status.hostIPs[0].ip", first, "must repeat `hostIP`"));
     }
 
     transitions(errors, new, old, &path);
@@ -54,7 +54,7 @@ pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
             if specs_key != "ephemeralContainers" {
                 allocated(errors, status, containers.get(text(status, "name")).copied(), &status_path);
             } else if some(status, "allocatedResourcesStatus").is_some() {
-                let detail = "must not be specified in container status";
+                let detail = "does not apply to this kind of container";
                 errors.push(FieldError::forbidden(status_path.child("allocatedResourcesStatus"), detail));
             }
         }
@@ -72,7 +72,7 @@ fn addresses(errors: &mut Errors, entries: &[Value], path: &Path) {
         .map(|ip: std::net::IpAddr| ip.is_ipv6())
         .collect();
     if entries.len() > families.len().max(1) {
-        errors.push(FieldError::invalid(path, entries, "may specify no more than one IP for each IP family"));
+        errors.push(FieldError::invalid(path, entries, "can have one IPv4 and one IPv6 address at most"));
     }
 }
 
@@ -82,7 +82,7 @@ fn claims(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     for (claim, claim_path) in indexed(status, "resourceClaimStatuses", path) {
         let name = text(claim, "name");
         if !pod_claims.contains(name) {
-            let detail = "must match the name of an entry in `spec.resourceClaims`";
+            let detail = "`spec.resourceClaims` has no such entry";
             errors.push(FieldError::invalid(claim_path.child("name"), name, detail));
         }
         if !seen.insert(name) {
@@ -97,7 +97,7 @@ fn claims(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     let path = path.child("extendedResourceClaimStatus");
     let containers = &texts(list(spec, "containers"), "name") | &texts(list(spec, "initContainers"), "name");
     if list(extended, "requestMappings").is_empty() {
-        errors.push(FieldError::required(path.child("requestMappings"), "at least one request mapping is required"));
+        errors.push(FieldError::required(path.child("requestMappings"), "list one or more mappings"));
     }
     for (mapping, mapping_path) in indexed(extended, "requestMappings", &path) {
         let name = text(mapping, "containerName");
@@ -187,7 +187,7 @@ fn transitions(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
                 meta::list_at(new, &["status", statuses_key]).iter().find(|status| text(status, "name") == name);
             if new_status.is_some_and(|status| status.pointer("/state/terminated").is_none_or(Value::is_null)) {
                 let state_path = path.child(statuses_key).index(i).child("state");
-                errors.push(FieldError::forbidden(state_path, "may not be transitioned to non-terminated state"));
+                errors.push(FieldError::forbidden(state_path, "a container that has ended for good cannot run again"));
             }
         }
     }

@@ -67,12 +67,12 @@ fn check_same_containers(errors: &mut Errors, spec: &Value, old_spec: &Value, pa
     for name in ["containers", "initContainers"] {
         if list(spec, name).len() != list(old_spec, name).len() {
             errors
-                .push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
+                .push(FieldError::forbidden(path.child(name), format!("a resize cannot change the number of {name}")));
             continue;
         }
         for ((container, container_path), old_container) in indexed(spec, name, path).zip(list(old_spec, name)) {
             if text(container, "name") != text(old_container, "name") {
-                let detail = format!("{name} may not be renamed or reordered on resize");
+                let detail = format!("a resize cannot change the names or the order of {name}");
                 errors.push(FieldError::forbidden(container_path.child("name"), detail));
             }
         }
@@ -102,7 +102,7 @@ fn check_resized_resources(errors: &mut Errors, new: &Value, old: &Value, path: 
 
 pub(crate) fn ephemeral_containers(errors: &mut Errors, new: &Value, old: &Value) {
     if meta::annotation(old, MIRROR).is_some() {
-        *errors = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
+        *errors = vec![FieldError::forbidden(NO_FIELD, "a mirror pod cannot get ephemeral containers")];
         return;
     }
 

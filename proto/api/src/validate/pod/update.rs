@@ -107,11 +107,7 @@ fn deadline(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
             }
         }
         (None, Some(_)) => {
-            errors.push(FieldError::invalid(
-                &deadline_path,
-                Value::Null,
-                "must not update from a positive integer to nil value",
-            ));
+            errors.push(FieldError::invalid(&deadline_path, Value::Null, "cannot be removed once it is set"));
         }
         (None, None) => {}
     }
@@ -135,7 +131,7 @@ fn toleration_changes(errors: &mut Errors, new: &Value, old: &Value, path: &Path
     let immutable_part = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
     let remaining: HashSet<_> = list(new, "tolerations").iter().map(immutable_part).collect();
     if !list(old, "tolerations").iter().all(|toleration| remaining.contains(&immutable_part(toleration))) {
-        let detail = "existing toleration can not be modified except its tolerationSeconds";
+        let detail = "tolerations can be added, but an existing one can change only its tolerationSeconds";
         errors.push(FieldError::forbidden(path.child("tolerations"), detail));
     }
 }
@@ -164,7 +160,7 @@ fn selector_while_gated(errors: &mut Errors, new: &Value, old: &Value, path: &Pa
     }
     let required_path = path.child(&required.join("."));
     if new_terms.len() != old_terms.len() {
-        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        let detail = "the number of terms cannot change once there are any";
         errors.push(FieldError::invalid(required_path, Value::Array(new_terms.to_vec()), detail));
         return;
     }
@@ -172,7 +168,7 @@ fn selector_while_gated(errors: &mut Errors, new: &Value, old: &Value, path: &Pa
         for list_name in ["matchExpressions", "matchFields"] {
             let only_appends = list(new_term, list_name).starts_with(list(old_term, list_name));
             if !only_appends {
-                let detail = "only additions are allowed (no mutations or deletions)";
+                let detail = "existing entries must stay; new ones can be appended";
                 errors.push(FieldError::invalid(required_path.index(i), new_term.clone(), detail));
                 break;
             }

@@ -130,7 +130,7 @@ fn source(errors: &mut Errors, volume: &Value, context: &Context, path: &Path) {
         errors.push(FieldError::invalid(path.child("name"), text(volume, "name"), sources::ISCSI_NAME_TOO_LONG));
     }
     if source_count == 0 {
-        errors.push(FieldError::required(path, "must specify a volume type"));
+        errors.push(FieldError::required(path, "needs a source, such as emptyDir, configMap or persistentVolumeClaim"));
     }
 }
 
@@ -168,12 +168,12 @@ fn downward_item(errors: &mut Errors, item: &Value, path: &Path) {
         (Some(field), resource) => {
             env::object_field(errors, field, &env::VOLUME_FIELDS, &path.child("fieldRef"));
             if resource.is_some() {
-                let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
+                let detail = "set fieldRef or resourceFieldRef, not both";
                 errors.push(FieldError::invalid(path, "resource", detail));
             }
         }
         (None, Some(resource)) => env::resource_field(errors, resource, true, &path.child("resourceFieldRef")),
-        (None, None) => errors.push(FieldError::required(path, "one of fieldRef and resourceFieldRef is required")),
+        (None, None) => errors.push(FieldError::required(path, "set fieldRef or resourceFieldRef")),
     }
     mode(errors, item, "mode", path);
 }
@@ -191,7 +191,7 @@ fn projected(errors: &mut Errors, source: &Value, path: &Path) {
             let projection_path = entry_path.child(kind);
             source_count += 1;
             if source_count == 2 {
-                errors.push(FieldError::forbidden(&entry_path, "may not specify more than 1 volume type per source"));
+                errors.push(FieldError::forbidden(&entry_path, "has several sources; give each an entry of its own"));
             }
 
             let mut reserve_path = |errors: &mut Errors, target: &str, source_name: &str| {
@@ -289,7 +289,7 @@ fn generated_claim(
 
     let claim = meta::str_at(volume, &["persistentVolumeClaim", "claimName"]);
     if generated_claims.contains(claim) {
-        let detail = "must not reference a PVC that gets created for an ephemeral volume";
+        let detail = "this claim belongs to one of the pod's ephemeral volumes";
         errors.push(FieldError::invalid(path.child("persistentVolumeClaim.claimName"), claim, detail));
     }
 }

@@ -31,7 +31,7 @@ fn user_name(name: &str) -> Vec<String> {
     };
 
     let problem = if name.contains(|character: char| character.is_ascii_control()) {
-        "must not contain control characters"
+        "has a control character"
     } else if !domain.is_none_or(is_domain) {
         "the domain must be a NetBIOS or DNS name"
     } else if user.len() > USER_BYTES_MAX || user.chars().all(|character| character == '.' || character == ' ') {

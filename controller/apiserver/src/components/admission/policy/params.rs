@@ -16,7 +16,7 @@ use skiff_objects::api_version::split_api_version;
 
 /// Why the parameters could not be resolved.
 pub enum ParamError {
-    /// The binding is misconfigured. The message matches upstream's.
+    /// The binding is misconfigured.
     Misconfigured(String),
     /// The store read failed.
     Store(Box<Status>),
@@ -42,8 +42,7 @@ pub async fn collect(
 
     let (group, version) = split_api_version(&param_kind.api_version);
     let Some(kind) = kinds.by_kind(group, version, &param_kind.kind) else {
-        let reason =
-            format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", param_kind.kind);
+        let reason = format!("paramKind names an unknown kind: '{group}/{version}, Kind={}'", param_kind.kind);
         return Err(ParamError::Misconfigured(reason));
     };
 
@@ -70,12 +69,12 @@ pub async fn collect(
 fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) -> Result<&'a str, String> {
     match (kind.namespaced, reference.namespace.as_str()) {
         (true, "") if namespace.is_empty() => {
-            Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into())
+            Err("the request has no namespace in which to look for the parameters; set paramRef.namespace".into())
         }
         (true, "") => Ok(namespace),
         (true, explicit) => Ok(explicit),
         (false, "") => Ok(""),
-        (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into()),
+        (false, _) => Err("the kind of the parameters has no namespaces; remove paramRef.namespace".into()),
     }
 }
 

@@ -40,5 +40,5 @@ pub async fn convert_version(subject: &Subject<'_>, object: &Value, from: &Kind,
         return Ok(object.clone());
     }
     let converted = subject.convert_to(to, object).await;
-    converted.map_err(|status| format!("failed to convert object version: {}", status.message))
+    converted.map_err(|status| format!("converting the object to the matched version: {}", status.message))
 }

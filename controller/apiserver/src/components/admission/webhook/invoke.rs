@@ -87,10 +87,10 @@ async fn outcome(
 
     let call_failed = |code: u16, reason: String| Failure::CallFailed { code, reason };
     let endpoint = webhook.endpoint.as_ref();
-    let endpoint = endpoint.map_err(|reason| call_failed(500, format!("could not get REST client: {reason}")))?;
+    let endpoint = endpoint.map_err(|reason| call_failed(500, format!("its clientConfig is unusable: {reason}")))?;
     let version = webhook.review_version.ok_or_else(|| {
-        let reason = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
-        call_failed(400, format!("could not create admission objects: {reason}"))
+        let reason = "its admissionReviewVersions has neither v1 nor v1beta1";
+        call_failed(400, format!("no review can be sent: {reason}"))
     })?;
 
     let old_object = subject.convert_to(kind, &subject.old).await.map_err(rejected)?;

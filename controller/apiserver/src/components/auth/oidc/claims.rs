@@ -60,7 +60,7 @@ impl RuleCompiler<'_> {
                 if mapping.prefix.is_some() {
                     self.problems.push(FieldError::forbidden(
                         format!("{path}.prefix"),
-                        "may not be specified when expression is set",
+                        "applies only to a claim; put it into the expression instead",
                     ));
                 }
                 self.expression(&format!("{path}.expression"), text, ExpressionInput::Claims, result_type)
@@ -68,14 +68,13 @@ impl RuleCompiler<'_> {
             }
             (claim, "") => {
                 if requires_prefix && mapping.prefix.is_none() {
-                    let detail =
-                        "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                    let detail = "a claim needs a prefix; use \"\" for none";
                     self.problems.push(FieldError::required(format!("{path}.prefix"), detail));
                 }
                 Some(Source::Claim { name: claim.into(), prefix: mapping.prefix.clone().unwrap_or_default() })
             }
             _ => {
-                self.problems.push(FieldError::invalid(path, "", "claim and expression can't both be set"));
+                self.problems.push(FieldError::invalid(path, "", "set claim or expression, not both"));
                 None
             }
         }
@@ -84,7 +83,7 @@ impl RuleCompiler<'_> {
     fn mappings(&mut self, path: &str, mappings: &ClaimMappings, rules: &mut ClaimRules) {
         rules.username = self.source(&format!("{path}.username"), &mappings.username, ResultType::String, true);
         if mappings.username.claim.is_empty() && mappings.username.expression.is_empty() {
-            self.problems.push(FieldError::required(format!("{path}.username"), "claim or expression is required"));
+            self.problems.push(FieldError::required(format!("{path}.username"), "set claim or expression"));
         }
         rules.groups = self.source(&format!("{path}.groups"), &mappings.groups, ResultType::Strings, true);
         rules.uid = self.source(&format!("{path}.uid"), &mappings.uid, ResultType::String, false);
@@ -120,7 +119,7 @@ impl ClaimRules {
         for (index, rule) in config.claim_validation_rules.iter().enumerate() {
             let path = format!("{path}.claimValidationRules[{index}]");
             match (rule.claim.as_str(), rule.expression.as_str()) {
-                ("", "") => compiler.problems.push(FieldError::required(path, "claim or expression is required")),
+                ("", "") => compiler.problems.push(FieldError::required(path, "set claim or expression")),
                 ("", text) => {
                     let compiled = compiler.expression(
                         &format!("{path}.expression"),
@@ -131,7 +130,7 @@ impl ClaimRules {
                     rules.claims.extend(compiled.map(|compiled| (compiled, rule.message.clone())));
                 }
                 (claim, "") => rules.required.push((claim.into(), rule.required_value.clone())),
-                _ => compiler.problems.push(FieldError::invalid(path, "", "claim and expression can't both be set")),
+                _ => compiler.problems.push(FieldError::invalid(path, "", "set claim or expression, not both")),
             }
         }
 
@@ -143,8 +142,7 @@ impl ClaimRules {
         }
 
         if rules.trusts_unverified_email() {
-            let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or \
-                          claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
+            let detail = "the username comes from claims.email, so an expression of the username, of an extra or of a validation rule must check claims.email_verified";
             let text = config.claim_mappings.username.expression.as_str();
             problems.push(FieldError::invalid(format!("{path}.claimMappings.username.expression"), text, detail));
         }
@@ -187,7 +185,7 @@ impl ClaimRules {
 
         for (claim, value) in &self.required {
             match claims.get(claim) {
-                None => return Err(format!("required claim {claim} not present in ID token")),
+                None => return Err(format!("the ID token lacks the required claim {claim}")),
                 Some(actual) if actual != value.as_str() => {
                     return Err(format!("required claim {claim} value does not match"));
                 }
@@ -292,12 +290,12 @@ fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
 fn check_issuer(issuer: &IssuerConfig, path: &str, problems: &mut Vec<FieldError>) {
     let mut check_url = |field: &str, url: &str| {
         let detail = match url.strip_prefix("https://") {
-            None => "URL scheme must be https",
+            None => "must start with https://",
             Some(rest) if rest.split('/').next().is_some_and(|host| host.contains('@')) => {
-                "URL must not contain a username or password"
+                "remove the credentials from the URL"
             }
-            Some(rest) if rest.contains('?') => "URL must not contain a query",
-            Some(rest) if rest.contains('#') => "URL must not contain a fragment",
+            Some(rest) if rest.contains('?') => "remove the query from the URL",
+            Some(rest) if rest.contains('#') => "remove the fragment from the URL",
             Some(_) => return,
         };
         problems.push(FieldError::invalid(format!("{path}.{field}"), url, detail));
@@ -313,7 +311,7 @@ fn check_issuer(issuer: &IssuerConfig, path: &str, problems: &mut Vec<FieldError
         problems.push(FieldError::required(format!("{path}.url"), ""));
     }
     if !issuer.url.is_empty() && issuer.url.trim_end_matches('/') == issuer.discovery_url.trim_end_matches('/') {
-        let detail = "discoveryURL must be different from URL";
+        let detail = "equals the issuer's URL; remove it, or name the discovery document";
         problems.push(FieldError::invalid(format!("{path}.discoveryURL"), issuer.discovery_url.as_str(), detail));
     }
 
@@ -421,7 +419,7 @@ mod tests {
         for (overrides, expected) in [
             (
                 json!({"issuer": {"url": "http://a", "audiences": ["x"]}}),
-                "jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https",
+                "jwt[0].issuer.url: Invalid value: \"http://a\": must start with https://",
             ),
             (json!({"issuer": {"url": "https://a"}}), "jwt[0].issuer.audiences: Required value"),
             (json!({"issuer": {"url": "https://a", "audiences": ["x", "y"]}}), "jwt[0].issuer.audienceMatchPolicy"),
@@ -432,7 +430,7 @@ mod tests {
             ),
             (
                 json!({"claimMappings": {"username": {"expression": "claims.email"}}}),
-                "claims.email_verified must be used",
+                "must check claims.email_verified",
             ),
             (json!({"claimValidationRules": [{"expression": "claims."}]}), "jwt[0].claimValidationRules[0].expression"),
             (json!({"userValidationRules": [{"expression": "user.username"}]}), "must evaluate to bool but got string"),

@@ -80,7 +80,7 @@ impl IssuerSettings {
         }
 
         if config.anonymous.as_ref().is_some_and(|anonymous| !anonymous.enabled && !anonymous.conditions.is_empty()) {
-            let detail = "enabled should be set to true when conditions are defined";
+            let detail = "conditions have no effect unless enabled is true";
             problems.push(FieldError::forbidden("anonymous.conditions", detail));
         }
 

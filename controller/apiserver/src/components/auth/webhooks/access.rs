@@ -121,7 +121,11 @@ impl AccessWebhook {
 
         let timeout = duration(&field("timeout"), &config.timeout, problems);
         if timeout.is_zero() || timeout > Duration::from_secs(TIMEOUT_SECONDS_MAX) {
-            problems.push(FieldError::invalid(field("timeout"), config.timeout.as_str(), "must be > 0s and <= 30s"));
+            problems.push(FieldError::invalid(
+                field("timeout"),
+                config.timeout.as_str(),
+                "must be above 0s and at most 30s",
+            ));
         }
         let mut cache_ttl =
             |name: &str, ttl: &Option<String>, is_cached: Option<bool>, default: Duration| match is_cached {

@@ -94,7 +94,7 @@ fn parse(text: &str) -> Result<AuthorizerChain, String> {
     let mut problems = Vec::new();
     let mut chain = Vec::new();
     if config.authorizers.is_empty() {
-        problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
+        problems.push(FieldError::required("authorizers", "list one or more authorizers"));
     }
 
     let mut names: Vec<&str> = Vec::new();
@@ -119,7 +119,7 @@ fn parse(text: &str) -> Result<AuthorizerChain, String> {
                 problems.push(FieldError::required(field_path("webhook"), "required when type=Webhook"))
             }
             (_, Some(_)) => {
-                problems.push(FieldError::forbidden(field_path("webhook"), "may only be specified when type=Webhook"))
+                problems.push(FieldError::forbidden(field_path("webhook"), "applies only to the type Webhook"))
             }
             (kind @ ("Node" | "RBAC"), None) if is_duplicate(kind) => {
                 problems.push(FieldError::duplicate(field_path("type"), kind))

@@ -29,9 +29,9 @@ impl CostTotal {
 
     /// The errors to report if the total exceeds the limit.
     pub fn errors(self, schema: &Path) -> Errors {
-        let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        let subject = "the estimated cost of all the schema's rules";
         let Some(message) = exceeds(subject, self.units, TOTAL_UNITS_MAX) else { return Vec::new() };
-        let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        let detail = "is among the most expensive rules of a schema that exceeds its cost limit";
         let contributors = self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, detail));
         contributors.chain([FieldError::forbidden(schema, message)]).collect()
     }
@@ -47,8 +47,8 @@ pub(super) fn exceeds(subject: &str, cost: u64, limit: u64) -> Option<String> {
         factor if factor < 1.5 => format!("{factor:.6}x"),
         factor => format!("{factor:.1}x"),
     };
-    let advice = "try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared";
-    Some(format!("{subject} exceeds budget by factor of {factor} ({advice})"))
+    let advice = "limit its inputs with maxItems, maxProperties and maxLength, or simplify it";
+    Some(format!("{subject} is {factor} the limit; {advice}"))
 }
 
 #[cfg(test)]
@@ -59,12 +59,12 @@ mod tests {
     fn reports_factor_over_budget() {
         let check = |cost: u64, expected: Option<&str>| {
             let errors = exceeds("it", cost, 10);
-            assert_eq!(errors.as_ref().map(|errors| errors.split(" (").next().unwrap_or_default()), expected, "{cost}");
+            assert_eq!(errors.as_ref().map(|errors| errors.split(';').next().unwrap_or_default()), expected, "{cost}");
         };
 
         check(10, None);
-        check(12, Some("it exceeds budget by factor of 1.200000x"));
-        check(25, Some("it exceeds budget by factor of 2.5x"));
-        check(u64::MAX, Some("it exceeds budget by factor of more than 100x"));
+        check(12, Some("it is 1.200000x the limit"));
+        check(25, Some("it is 2.5x the limit"));
+        check(u64::MAX, Some("it is more than 100x the limit"));
     }
 }

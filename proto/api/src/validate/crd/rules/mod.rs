@@ -162,7 +162,7 @@ impl RuleValidator<'_> {
         let error = match &analyzed {
             Err(reason) => Some(format!("compilation failed: {reason}")),
             Ok(analyzed) => (!matches!(analyzed.kind, Type::Bool | Type::Dyn))
-                .then(|| "cel expression must evaluate to a bool".to_string()),
+                .then(|| "the rule must return true or false".to_string()),
         };
         let is_transition = match (error, analyzed) {
             (None, Ok(analyzed)) => {
@@ -180,12 +180,13 @@ impl RuleValidator<'_> {
 
         if is_transition && let Some(list_path) = context.uncorrelated {
             let list_path = String::from(list_path);
-            let detail =
-                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list_path}");
+            let detail = format!(
+                "oldSelf is unavailable below {list_path}, whose items have no keys to find their old values by"
+            );
             self.errors.push(FieldError::invalid(path.child("rule"), text(rule, "rule"), detail));
         }
         if !is_transition && let Some(optional) = some(rule, "optionalOldSelf") {
-            let detail = "may not be set if oldSelf is not used in rule";
+            let detail = "applies only to a rule that uses oldSelf";
             self.errors.push(FieldError::invalid(path.child("optionalOldSelf"), optional.clone(), detail));
         }
     }
@@ -203,7 +204,7 @@ impl RuleValidator<'_> {
             Ok(analyzed) if matches!(analyzed.kind, Type::String | Type::Dyn) => {
                 return self.add_cost("estimated messageExpression cost", expression_path, analyzed.cost_max);
             }
-            Ok(_) => "messageExpression must evaluate to a string".to_string(),
+            Ok(_) => "the expression must return a string".to_string(),
         };
         self.errors.push(FieldError::invalid(expression_path, rule_fields::shown(rule), error));
     }

@@ -12,17 +12,21 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, rule: &Value, path: &Pa
     if expression.is_empty() {
         errors.push(FieldError::required(path.child("rule"), "rule is not specified"));
     } else if !message.is_empty() && message.trim().is_empty() {
-        errors.push(FieldError::invalid(path.child("message"), message, "message must be non-empty if specified"));
+        errors.push(FieldError::invalid(
+            path.child("message"),
+            message,
+            "has only white space; write a text or leave it out",
+        ));
     } else if has_line_breaks(message.trim()) {
-        errors.push(FieldError::invalid(path.child("message"), message, "message must not contain line breaks"));
+        errors.push(FieldError::invalid(path.child("message"), message, "must be a single line"));
     } else if has_line_breaks(expression) && message.is_empty() {
-        let detail = "message must be specified if rule contains line breaks";
+        let detail = "a rule of several lines needs a message";
         errors.push(FieldError::required(path.child("message"), detail));
     }
 
     let expression = text(rule, "messageExpression");
     if !expression.is_empty() && expression.trim().is_empty() {
-        let detail = "messageExpression must be non-empty if specified";
+        let detail = "has only white space; write an expression or leave it out";
         errors.push(FieldError::required(path.child("messageExpression"), detail));
     }
     if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|supported| reason == supported)) {
@@ -35,7 +39,7 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, rule: &Value, path: &Pa
         return;
     }
     if field.trim().is_empty() {
-        errors.push(FieldError::invalid(&field_path, field, "fieldPath must be non-empty if specified"));
+        errors.push(FieldError::invalid(&field_path, field, "has only white space; write a path or leave it out"));
     }
     if has_line_breaks(field) {
         errors.push(FieldError::invalid(&field_path, field, "fieldPath must not contain line breaks"));

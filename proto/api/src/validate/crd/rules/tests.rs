@@ -67,16 +67,16 @@ fn rules_are_typed_by_their_schema() {
     check("self.none == 1", Some("compilation failed: ERROR: <input>:1:5: undefined field 'none'"));
     check("has(self.none)", Some("undefined field 'none'"));
     check("self.free.a == 1", Some("undefined field 'free'"));
-    check("self.inner['a-b']", Some("found no matching overload for '_[_]' applied to '(object, string)'"));
+    check("self.inner['a-b']", Some("no overload of '_[_]' takes '(object, string)'"));
     check("self.metadata.name == 'a'", Some("undefined field 'metadata'"));
-    check("self.count + 'a' == 'b'", Some("found no matching overload for '_+_' applied to '(int, string)'"));
-    check("self.count == 'a'", Some("found no matching overload for '_==_' applied to '(int, string)'"));
-    check("self.inner == self.other", Some("found no matching overload for '_==_'"));
-    check("self.at == '2027-01-01T00:00:00Z'", Some("applied to '(timestamp, string)'"));
-    check("self.inner.all(k, k != '')", Some("cannot be range of a comprehension (must be list, map, or dynamic)"));
-    check("self.name.size().startsWith('a')", Some("found no matching overload for 'startsWith'"));
+    check("self.count + 'a' == 'b'", Some("no overload of '_+_' takes '(int, string)'"));
+    check("self.count == 'a'", Some("no overload of '_==_' takes '(int, string)'"));
+    check("self.inner == self.other", Some("no overload of '_==_'"));
+    check("self.at == '2027-01-01T00:00:00Z'", Some("takes '(timestamp, string)'"));
+    check("self.inner.all(k, k != '')", Some("only a list or a map can be iterated"));
+    check("self.name.size().startsWith('a')", Some("no overload of 'startsWith'"));
     check("other.name == ''", Some("undeclared reference to 'other'"));
-    check("self.count", Some("cel expression must evaluate to a bool"));
+    check("self.count", Some("the rule must return true or false"));
     check("self.count +", Some("compilation failed: "));
 
     let message = r#"Invalid value: {"Rule":"self.count","Message":"","MessageExpression":"","Reason":null,"FieldPath":"","OptionalOldSelf":null}: cel"#;
@@ -109,10 +109,10 @@ fn validates_rule_fields() {
 
     check(json!({"rule": "true", "reason": "FieldValueInvalid", "fieldPath": ".inner['a-b']"}), None);
     check(json!({"rule": " "}), Some(("rule", "Required value: rule is not specified")));
-    check(json!({"rule": "true ||\ntrue"}), Some(("message", "must be specified if rule contains line breaks")));
+    check(json!({"rule": "true ||\ntrue"}), Some(("message", "a rule of several lines needs a message")));
     check(json!({"rule": "true ||\ntrue", "message": "no"}), None);
     check(json!({"rule": "true", "message": "a\nb"}), Some(("message", "must not contain line breaks")));
-    check(json!({"rule": "true", "message": "  "}), Some(("message", "must be non-empty if specified")));
+    check(json!({"rule": "true", "message": "  "}), Some(("message", "has only white space")));
     check(
         json!({"rule": "true", "reason": "Odd"}),
         Some(("reason", r#"Unsupported value: "Odd": supported values: "FieldValueDuplicate", "FieldValueForbidden""#)),
@@ -122,7 +122,7 @@ fn validates_rule_fields() {
     check(json!({"rule": "true", "messageExpression": "'%d'.format([self.count])"}), None);
     check(
         json!({"rule": "true", "messageExpression": "self.tags"}),
-        Some(("messageExpression", "messageExpression must evaluate to a string")),
+        Some(("messageExpression", "the expression must return a string")),
     );
     check(
         json!({"rule": "true", "messageExpression": "self.none"}),
@@ -134,7 +134,7 @@ fn validates_rule_fields() {
     check(json!({"rule": "oldSelf.name.orValue('') == ''", "optionalOldSelf": true}), None);
     check(
         json!({"rule": "self.name != ''", "optionalOldSelf": false}),
-        Some(("optionalOldSelf", "Invalid value: false: may not be set if oldSelf is not used in rule")),
+        Some(("optionalOldSelf", "Invalid value: false: applies only to a rule that uses oldSelf")),
     );
 }
 
@@ -149,7 +149,7 @@ fn old_self_requires_correlatable_items() {
         list["items"] = item;
 
         let schema = json!({"type": "object", "properties": {"l": list}});
-        let message = "Invalid value: \"self.k == oldSelf.k\": oldSelf cannot be used on the uncorrelatable portion of the schema within s.properties[l]";
+        let message = "Invalid value: \"self.k == oldSelf.k\": oldSelf is unavailable below s.properties[l], whose items have no keys to find their old values by";
         assert_error(&schema, expected.map(|place| (place, message)));
     };
 
@@ -174,15 +174,8 @@ fn enforces_cost_budget() {
     let reported = errors(&object_with(list(text(rule("self.contains('a')")))));
     let places: Vec<&str> = reported.iter().map(|(place, _)| place.trim_start_matches('s')).collect();
     assert_eq!(places, [path, path, ""], "{reported:?}");
-    assert!(
-        reported[0].1.starts_with("Forbidden: estimated rule cost exceeds budget by factor of more than 100x"),
-        "{reported:?}"
-    );
-    assert!(
-        reported[2]
-            .1
-            .contains("x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema exceeds")
-    );
+    assert!(reported[0].1.starts_with("Forbidden: estimated rule cost is more than 100x the limit"), "{reported:?}");
+    assert!(reported[2].1.contains("the estimated cost of all the schema's rules is"));
 
     let mut limited = list(text(rule("self.contains('a')")));
     limited["maxItems"] = 10.into();
@@ -198,7 +191,7 @@ fn enforces_cost_budget() {
     let texts = vec![json!({"rule": "self.matches('^[a-z0-9]+([-a-z0-9]*[a-z0-9]+)?$')"}); 60];
     let reported = super::tests::errors(&object_with(text(json!(texts))));
     assert_eq!(reported.len(), 5, "{reported:?}");
-    assert!(reported[0].1.contains("contributed to estimated rule cost total exceeding cost limit"), "{reported:?}");
+    assert!(reported[0].1.contains("is among the most expensive rules"), "{reported:?}");
 }
 
 #[test]
