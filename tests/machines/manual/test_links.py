@@ -35,6 +35,12 @@ def test_links_have_a_target() -> None:
     assert broken == []
 
 
+def test_no_link_leaves_the_book() -> None:
+    book = ROOT / "docs"
+    outside = [(file, target) for file in book.rglob("*.md") for target, _ in links(file) if book not in target.parents]
+    assert outside == []
+
+
 def test_the_index_lists_every_page() -> None:
     listed = {target for target, _ in links(PAGES["SUMMARY"])}
     assert set((ROOT / "docs").rglob("*.md")) - listed == {PAGES["SUMMARY"]}
