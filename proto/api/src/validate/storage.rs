@@ -284,8 +284,7 @@ const SOURCES: [&str; 22] = [
 fn volume_source(errors: &mut Errors, spec: &Value, path: &Path) {
     let mut sources = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
     match sources.next() {
-        None => errors
-            .push(FieldError::required(path, "needs a source, such as emptyDir, configMap or persistentVolumeClaim")),
+        None => errors.push(FieldError::required(path, "needs a source, such as csi, local or nfs")),
         Some(("local", source)) => {
             if required(errors, source, "path", &path.child("local")) {
                 no_backsteps(errors, text(source, "path"), &path.child("local.path"));
