@@ -130,7 +130,7 @@ impl<'l> Kubectl<'l> {
     pub fn expect_failure(&self, line: &str, expected: &[&str]) -> anyhow::Result<String> {
         let output = self.output(line, "")?;
         let printed = text(&output.stdout) + &text(&output.stderr);
-        ensure!(!output.status.success(), "kubectl {line} should fail, but said:\n{printed}");
+        ensure!(!output.status.success(), "kubectl {line} should fail, but printed:\n{printed}");
         for part in expected {
             ensure!(printed.contains(part), "kubectl {line} is refused, but does not say {part:?}:\n{printed}");
         }

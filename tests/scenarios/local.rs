@@ -120,7 +120,7 @@ impl Local {
     /// Runs a command that must fail, and returns its stderr.
     pub fn expect_failure(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.skiff(args)?;
-        ensure!(!output.status.success(), "skiff {args:?} should fail, but said:\n{}", text(&output.stdout));
+        ensure!(!output.status.success(), "skiff {args:?} should fail, but printed:\n{}", text(&output.stdout));
         Ok(text(&output.stderr))
     }
 

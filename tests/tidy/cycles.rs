@@ -184,7 +184,8 @@ impl Crate<'_> {
     /// Resolves a path in `module` to the defining file: that of the longest module prefix, following re-exports.
     /// Returns `None` for an item of the directory module itself or of another crate.
     fn resolve(&self, module: &[String], path: &[String]) -> Option<String> {
-        let (mut from, mut path) = (module.to_vec(), path.to_vec());
+        let mut from = module.to_vec();
+        let mut path = path.to_vec();
         // Re-export chains are short.
         for _ in 0..8 {
             let full = full(&from, &path)?;

@@ -35,8 +35,10 @@ pub async fn measure(nodes: usize, pods: usize, table: &mut ResultTable) -> anyh
     let server = cluster.host.outer_pid(server.context("the server is not running")?)?;
     let mut deployment = workload("Deployment", "many");
     deployment["spec"]["replicas"] = pods.into();
-    let (bound, running) = (watch(api, "many", BOUND).await?, watch(api, "many", RUNNING).await?);
-    let (begun, before) = (Instant::now(), cpu_time(server)?);
+    let bound = watch(api, "many", BOUND).await?;
+    let running = watch(api, "many", RUNNING).await?;
+    let begun = Instant::now();
+    let before = cpu_time(server)?;
     api.post(&format!("{APPS}/deployments"), &deployment).await?;
     let reach = async |watch, stage: &str| {
         until_added(watch, pods).await.with_context(|| format!("waiting for all pods to be {stage}"))?;

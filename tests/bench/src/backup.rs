@@ -19,15 +19,18 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
     let dir = folder("backup");
     let server = BenchServer::start(&dir).await?;
     futures_util::future::try_join_all((0..LOADERS).map(|_| load(&server.api))).await?;
-    let (file, kubeconfig) = (dir.join("backup"), server.files()?.admin_kubeconfig());
+    let file = dir.join("backup");
+    let kubeconfig = server.files()?.admin_kubeconfig();
     let [mut alone, mut beside, mut backups, mut restores] = [(); 4].map(|()| Samples::default());
     let mut connection = server.api.open_connection().await?;
     let mut cpu = Duration::ZERO;
     for _ in 0..runs {
-        let (begun, before) = (Instant::now(), server.used()?.cpu_time);
+        let begun = Instant::now();
+        let before = server.used()?.cpu_time;
         let backup = skiff(&["create", "--force", "--kubeconfig"], &kubeconfig, &file);
         write_during(&mut connection, &mut beside, backup).await?;
-        let (took, between) = (begun.elapsed(), server.used()?.cpu_time);
+        let took = begun.elapsed();
+        let between = server.used()?.cpu_time;
         backups.add(took);
         write_during(&mut connection, &mut alone, async {
             tokio::time::sleep(took).await;
@@ -37,7 +40,8 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
         cpu += (between - before).saturating_sub(server.used()?.cpu_time - between);
     }
     for run in 0..runs {
-        let (begun, restored) = (Instant::now(), dir.join(format!("restored-{run}")));
+        let begun = Instant::now();
+        let restored = dir.join(format!("restored-{run}"));
         skiff(&["restore", "--data-dir"], &restored, &file).await?;
         let _serving = BenchServer::start(&restored).await?;
         restores.add(begun.elapsed());

@@ -35,7 +35,8 @@ pub fn image(store: &ImageStore) -> anyhow::Result<()> {
 }
 
 pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -> anyhow::Result<()> {
-    let (dir, name) = (Scratch(folder("containers")), format!("skiff-bench-{}", std::process::id()));
+    let dir = Scratch(folder("containers"));
+    let name = format!("skiff-bench-{}", std::process::id());
     let runtime = Runtime::open(RuntimeConfig {
         state_dir: dir.0.join("state"),
         image_dir: dir.0.join("images"),
@@ -59,7 +60,8 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -
     let (mut within, mut alone, mut theirs) =
         (Samples::default(), Samples::default(), vec![Samples::default(); others.len()]);
     for n in 0..runs {
-        let (id, begun) = (format!("c{n}"), Instant::now());
+        let id = format!("c{n}");
+        let begun = Instant::now();
         run(&lasting, &id).await?;
         lasting.remove_container(&id).await?;
         within.add(begun.elapsed());
@@ -109,8 +111,10 @@ impl Meter {
 
     /// Adds a row with both times since the start for each of `count` operations, and the figure `NAME_cpu_ms`.
     pub fn report(self, table: &mut ResultTable, what: &str, name: &str, count: usize) -> anyhow::Result<()> {
-        let (now, ms) = (Meter::start()?, |all: Duration| all.as_secs_f64() * 1000.0 / count as f64);
-        let (elapsed_ms, cpu_ms) = (ms(now.0 - self.0), ms(now.1.saturating_sub(self.1)));
+        let now = Meter::start()?;
+        let ms = |all: Duration| all.as_secs_f64() * 1000.0 / count as f64;
+        let elapsed_ms = ms(now.0 - self.0);
+        let cpu_ms = ms(now.1.saturating_sub(self.1));
         table.once(&format!("{what}: time, CPU of the machine"), format!("{elapsed_ms:.1} ms, {cpu_ms:.1} ms"));
         table.figure(&format!("{name}_cpu_ms"), cpu_ms);
         Ok(())

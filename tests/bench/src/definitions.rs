@@ -60,7 +60,8 @@ pub async fn measure(count: usize, rest: Duration, table: &mut ResultTable) -> a
 
 /// Waits until the custom resource can be listed.
 async fn served(api: &Api, n: usize) -> anyhow::Result<()> {
-    let (path, begun) = (format!("/apis/{GROUP}/v1/things{n}"), Instant::now());
+    let path = format!("/apis/{GROUP}/v1/things{n}");
+    let begun = Instant::now();
     while api.get(&path).await.is_err() {
         if begun.elapsed() > TIMEOUT {
             bail!("{path} is not served after {} s", TIMEOUT.as_secs());

@@ -51,7 +51,8 @@ pub fn pss_kib(pid: i32) -> anyhow::Result<u64> {
 /// for an idle process.
 pub fn cpu_time(pid: i32) -> anyhow::Result<Duration> {
     // The process clock includes threads that have exited.
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: each call writes to the one value that it is given.
     let is_read =
         unsafe { libc::clock_getcpuclockid(pid, &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0 };

@@ -20,8 +20,10 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("leader", 3, 0).await?;
     let world = DemoClient::new(&cluster);
-    let (mut gaps, mut returns) = (Samples::default(), Samples::default());
-    let (mut written, mut lost) = (0, 0);
+    let mut gaps = Samples::default();
+    let mut returns = Samples::default();
+    let mut written = 0;
+    let mut lost = 0;
     for round in 0..runs {
         let leader = cluster.leader().await?;
         let prefix = format!("round{round}");

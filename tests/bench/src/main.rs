@@ -174,8 +174,10 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
                 definitions::measure(runs(1000), Duration::from_secs(args.rest_s), table).await?;
             }
             Benchmark::Scale => {
-                let (nodes, pods) = (args.nodes.unwrap_or(5000), args.pods.unwrap_or(100_000));
-                let (beat, rest) = (Duration::from_millis(args.beat_ms), Duration::from_secs(args.rest_s));
+                let nodes = args.nodes.unwrap_or(5000);
+                let pods = args.pods.unwrap_or(100_000);
+                let beat = Duration::from_millis(args.beat_ms);
+                let rest = Duration::from_secs(args.rest_s);
                 scale::measure(scale::ScaleParams { nodes, pods, beat, rest, is_brief: args.brief }, table).await?;
             }
         }

@@ -19,13 +19,16 @@ const REPLICAS: usize = 6;
 
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("node", 3, 3).await?;
-    let (world, host) = (DemoClient::new(&cluster), &cluster.host);
+    let world = DemoClient::new(&cluster);
+    let host = &cluster.host;
     demo_image::upload(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     world.patch_deployment(json!({"spec": {"replicas": REPLICAS}})).await?;
     let ready = || async { Ok(world.ready_web().await?.len() == REPLICAS) };
-    let (mut withdrawn, mut followed) = (Samples::default(), Samples::default());
-    let (mut replaced, mut returned) = (Samples::default(), Samples::default());
+    let mut withdrawn = Samples::default();
+    let mut followed = Samples::default();
+    let mut replaced = Samples::default();
+    let mut returned = Samples::default();
     for _ in 0..runs {
         world.until("all pods are Ready", TIMEOUT, ready).await?;
         let victim = fullest(&world).await?;

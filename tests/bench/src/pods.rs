@@ -27,7 +27,8 @@ const REST: [Duration; 2] = [Duration::from_secs(11), Duration::from_secs(10)];
 
 /// Imports [`IMAGE`] into the cluster, and leaves no file in its directory.
 pub async fn import_image(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let (dir, archive) = (cluster.dir.join("image"), cluster.dir.join("image.tar"));
+    let dir = cluster.dir.join("image");
+    let archive = cluster.dir.join("image.tar");
     let store = ImageStore::open(&dir, &[])?;
     image(&store)?;
     store.export(IMAGE, std::fs::File::create(&archive)?)?;
@@ -39,7 +40,8 @@ pub async fn import_image(cluster: &LocalCluster) -> anyhow::Result<()> {
 /// `most` is the final number of pods; a tenth of them are created and deleted at a time.
 pub async fn measure(most: usize, is_brief: bool, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("pods", 1, 1).await?;
-    let (api, some) = (&cluster.api, most.div_ceil(10));
+    let api = &cluster.api;
+    let some = most.div_ceil(10);
     import_image(&cluster).await?;
     let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
     let agent = cluster.host.outer_pid(agent.context("the agent is not running")?)?;
@@ -51,7 +53,8 @@ pub async fn measure(most: usize, is_brief: bool, table: &mut ResultTable) -> an
     }
     remove(api, PODS).await?;
 
-    let (begun, meter) = (Instant::now(), Meter::start()?);
+    let begun = Instant::now();
+    let meter = Meter::start()?;
     for _ in 0..5 {
         run(api, 0..some, pod).await?;
         remove(api, PODS).await?;
@@ -127,7 +130,8 @@ async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) 
 async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyhow::Result<()> {
     let mut watch =
         api.stream(&format!("{PODS}?watch=true&fieldSelector=status.phase%3DRunning"), "application/json").await?;
-    let (mut missing, mut pending) = (numbers.len(), Vec::new());
+    let mut missing = numbers.len();
+    let mut pending = Vec::new();
     let seen = async {
         while missing > 0 {
             let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.ok().flatten();
@@ -150,7 +154,8 @@ async fn remove(api: &Api, path: &str) -> anyhow::Result<()> {
 }
 
 async fn until_none(api: &Api, path: &str) -> anyhow::Result<()> {
-    let (begun, mut line) = (Instant::now(), api.open_connection().await?);
+    let begun = Instant::now();
+    let mut line = api.open_connection().await?;
     while items(&line.call("GET", &format!("{path}?limit=1"), "", Default::default()).await?).next().is_some() {
         ensure!(begun.elapsed() < TIMEOUT, "some of {path} were not deleted");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -169,7 +174,8 @@ async fn idle(agent: i32) -> anyhow::Result<String> {
 async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
     let mut samples = Samples::default();
     for n in 0..pods {
-        let (path, begun) = (format!("{PODS}/p{n}/exec?stdout=true&command={BUSYBOX}&command=true"), Instant::now());
+        let path = format!("{PODS}/p{n}/exec?stdout=true&command={BUSYBOX}&command=true");
+        let begun = Instant::now();
         let mut socket = api.websocket(&path, "v5.channel.k8s.io").await?;
         loop {
             match &socket.next().await.context("an exec ended without a status")??.into_data()[..] {

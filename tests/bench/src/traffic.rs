@@ -32,7 +32,9 @@ pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result
     for client in CLIENTS {
         world.until("the client is running", TIMEOUT, || async { Ok(world.pod(client).await?.is_ready()) }).await?;
     }
-    let (from, begun, mut rounds) = (now_ms(), Instant::now(), 0);
+    let from = now_ms();
+    let begun = Instant::now();
+    let mut rounds = 0;
     let traffic = loop {
         rounds += 1;
         round(&world, rounds).await?;

@@ -110,7 +110,7 @@ impl Ledger {
         if reported.0 < self.reported.0 || reported.1 < self.reported.1 {
             return Err(Violation::new(
                 COUNTED,
-                format!("{key} told of {:?}, and tells of {reported:?}", self.reported),
+                format!("{key} reported {:?} earlier, and now {reported:?}", self.reported),
             ));
         }
         self.reported = reported;

@@ -20,7 +20,8 @@ impl ClientPool {
     /// # Errors
     /// Returns the first failed request's error.
     pub async fn all(&self, count: usize, request: impl Fn(usize) -> Request) -> anyhow::Result<Duration> {
-        let (next, begun) = (AtomicUsize::new(0), Instant::now());
+        let next = AtomicUsize::new(0);
+        let begun = Instant::now();
         let work = self.0.iter().map(|line| async {
             let mut line = line.lock().await;
             loop {

@@ -116,7 +116,8 @@ async fn drive_pods(
     let took = listers.all(LABEL_LISTS, |n| pods.list_by_label(n)).await?;
     meter.step(&format!("list by a label, {} of {count}", count / pods.groups()), LABEL_LISTS, took)?;
     let one = ClientPool::connect(api, 1).await?;
-    let (mut samples, total) = (Samples::default(), Instant::now());
+    let mut samples = Samples::default();
+    let total = Instant::now();
     for _ in 0..FULL_LISTS {
         samples.add(one.all(1, |_| pods.list()).await?);
     }

@@ -25,7 +25,8 @@ type FirstReview = Arc<OnceLock<Bytes>>;
 
 /// The server must run on this host, because the webhook listens on loopback.
 pub async fn measure(api: &Api, pods: &PodRequests, table: &mut ResultTable) -> anyhow::Result<()> {
-    let (ca, first_review) = (Ca::generate()?, FirstReview::default());
+    let ca = Ca::generate()?;
+    let first_review = FirstReview::default();
     let own =
         ca.issue(&Subject::Server { name: "hook".into(), names: vec![], addresses: vec![Ipv4Addr::LOCALHOST.into()] })?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -73,7 +74,8 @@ fn configuration(namespace: &str, url: &str, ca: &str) -> Value {
 
 async fn serve(listener: TcpListener, tls: TlsAcceptor, first_review: FirstReview) {
     while let Ok((socket, _)) = listener.accept().await {
-        let (tls, first_review) = (tls.clone(), first_review.clone());
+        let tls = tls.clone();
+        let first_review = first_review.clone();
         tokio::spawn(async move {
             socket.set_nodelay(true)?;
             let stream = hyper_util::rt::TokioIo::new(tls.accept(socket).await?);

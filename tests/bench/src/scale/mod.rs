@@ -93,7 +93,8 @@ pub async fn measure(size: ScaleParams, table: &mut ResultTable) -> anyhow::Resu
         run.endpoints(table).await?;
         run.restart(table).await?;
     }
-    let (pods, pods_mb) = (size.pods as f64, with_pods.memory_mb - without_pods.memory_mb);
+    let pods = size.pods as f64;
+    let pods_mb = with_pods.memory_mb - without_pods.memory_mb;
     table.figure("pod_cpu_ms", (with_pods.cpu_time - without_pods.cpu_time).as_secs_f64() * 1000.0 / pods);
     table.figure("pod_kb", pods_mb * 1000.0 / pods);
     table.figure("memory_gb", with_pods.memory_mb / 1000.0);
@@ -178,7 +179,9 @@ impl ScaleRun {
         let begun = Instant::now();
         let slots = Arc::new(Semaphore::new(CONNECTING));
         for identity in identities {
-            let (trust, common, slots) = (trust.clone(), self.common.clone(), slots.clone());
+            let trust = trust.clone();
+            let common = self.common.clone();
+            let slots = slots.clone();
             self.node_tasks.spawn(async move {
                 if let Ok(slot) = slots.acquire_owned().await {
                     node::run_fake_node(identity, trust, common, slot).await;
@@ -214,7 +217,8 @@ impl ScaleRun {
         let begun = Instant::now();
         let create = |body: &skiff_json::Value| ("POST", format!("{NAMESPACE}/deployments"), body.clone());
         load::each(&self.server.api, CONNECTIONS, &bodies, create).await?;
-        let (pods, counts) = (self.size.pods, &self.common.counts);
+        let pods = self.size.pods;
+        let counts = &self.common.counts;
         self.until("all pods have reached their nodes", || async { Ok(counts.pods.load(Ordering::Relaxed) >= pods) })
             .await?;
         let bound = begun.elapsed();
@@ -247,7 +251,8 @@ impl ScaleRun {
         let list = self.server.api.get(&format!("/api/v1/namespaces/default/pods?limit={PROBES}")).await?;
         let names: Vec<_> = crate::json::items(&list).filter_map(|p| p["metadata"]["name"].as_str()).collect();
         let mut line = self.server.api.open_connection().await?;
-        let (mut acknowledged, mut received) = (Samples::default(), Samples::default());
+        let mut acknowledged = Samples::default();
+        let mut received = Samples::default();
         let started = Instant::now();
         for (n, name) in names.iter().cycle().take(PROBES).enumerate() {
             let (at_node, ack) = self.probe(&mut line, name, &n.to_string()).await?;
@@ -285,12 +290,15 @@ impl ScaleRun {
     /// Measures the latency from an endpoint update to all nodes.
     async fn endpoints(&mut self, table: &mut ResultTable) -> anyhow::Result<()> {
         let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/probe?fieldManager=bench";
-        let (mut line, mut slice_count) = (self.server.api.open_connection().await?, self.counts().slices.subscribe());
-        let (mut received, started) = (Samples::default(), Instant::now());
+        let mut line = self.server.api.open_connection().await?;
+        let mut slice_count = self.counts().slices.subscribe();
+        let mut received = Samples::default();
+        let started = Instant::now();
         for n in 1..=PROBES {
             let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
                 "metadata": {"name": "probe"}, "endpoints": [{"addresses": [format!("198.19.0.{n}")]}]});
-            let (all, begun) = (*slice_count.borrow() + self.size.nodes, Instant::now());
+            let all = *slice_count.borrow() + self.size.nodes;
+            let begun = Instant::now();
             line.call("PATCH", path, "application/apply-patch+yaml", slice.to_string().into()).await?;
             let wait = tokio::time::timeout(PROBE_TIMEOUT, slice_count.wait_for(|count| *count >= all));
             wait.await.context("a node did not receive an endpoint update")??;
@@ -308,7 +316,8 @@ impl ScaleRun {
         let template =
             json!({"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}}}}});
         load::patch(&mut line, &path, &template).await?;
-        let (api, path) = (&self.server.api, &path);
+        let api = &self.server.api;
+        let path = &path;
         let done = || async move {
             let sums = load::sums([api.get(path).await?].iter());
             Ok(sums.unobserved == 0 && [sums.replicas, sums.updated, sums.ready] == [replicas; 3])

@@ -229,7 +229,9 @@ impl KnownNodes {
 
 /// Applies an update and returns the reports to send.
 fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeContext) -> anyhow::Result<Vec<Up>> {
-    let (counts, at, now) = (&common.counts, Instant::now(), Timestamp::now());
+    let counts = &common.counts;
+    let at = Instant::now();
+    let now = Timestamp::now();
     let mut reports = Vec::new();
     counts.bytes.fetch_add(update.objects.iter().map(|object| object.json.len() as u64).sum(), Ordering::Relaxed);
     for object in &update.objects {

@@ -106,7 +106,9 @@ impl FakePods {
         outcome.added = before.is_none();
         outcome.probe = pod.metadata.labels.get(PROBE).cloned();
         outcome.marked_lost = pod.status.conditions.iter().any(|one| one.reason.as_deref() == Some(NODE_LOST));
-        let (namespace, name, uid) = (object.namespace.clone(), object.name.clone(), object.uid.clone());
+        let namespace = object.namespace.clone();
+        let name = object.name.clone();
+        let uid = object.uid.clone();
         outcome.report = match (before, is_deleting) {
             (None | Some(false), true) => Some(Up::PodGone(pb::PodGone { namespace, name, uid })),
             (_, false) if outcome.added || outcome.marked_lost => {
