@@ -19,40 +19,48 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
     let dir = folder("backup");
     let server = BenchServer::start(&dir).await?;
     futures_util::future::try_join_all((0..LOADERS).map(|_| load(&server.api))).await?;
+
     let file = dir.join("backup");
     let kubeconfig = server.files()?.admin_kubeconfig();
-    let [mut alone, mut beside, mut backups, mut restores] = [(); 4].map(|()| Samples::default());
+    let mut baseline_writes = Samples::default();
+    let mut writes_during_backup = Samples::default();
+    let mut backups = Samples::default();
+    let mut restores = Samples::default();
     let mut connection = server.api.open_connection().await?;
-    let mut cpu = Duration::ZERO;
+    let mut backup_cpu = Duration::ZERO;
+
     for _ in 0..runs {
-        let begun = Instant::now();
-        let before = server.used()?.cpu_time;
+        let start = Instant::now();
+        let cpu_before = server.used()?.cpu_time;
         let backup = skiff(&["create", "--force", "--kubeconfig"], &kubeconfig, &file);
-        write_during(&mut connection, &mut beside, backup).await?;
-        let took = begun.elapsed();
-        let between = server.used()?.cpu_time;
-        backups.add(took);
-        write_during(&mut connection, &mut alone, async {
-            tokio::time::sleep(took).await;
+        write_during(&mut connection, &mut writes_during_backup, backup).await?;
+        let elapsed = start.elapsed();
+        let cpu_after_backup = server.used()?.cpu_time;
+        backups.add(elapsed);
+
+        write_during(&mut connection, &mut baseline_writes, async {
+            tokio::time::sleep(elapsed).await;
             Ok(())
         })
         .await?;
-        cpu += (between - before).saturating_sub(server.used()?.cpu_time - between);
+        backup_cpu += (cpu_after_backup - cpu_before).saturating_sub(server.used()?.cpu_time - cpu_after_backup);
     }
+
     for run in 0..runs {
-        let begun = Instant::now();
+        let start = Instant::now();
         let restored = dir.join(format!("restored-{run}"));
         skiff(&["restore", "--data-dir"], &restored, &file).await?;
         let _serving = BenchServer::start(&restored).await?;
-        restores.add(begun.elapsed());
+        restores.add(start.elapsed());
     }
-    table.times("write", &alone);
-    table.times("write during a backup", &beside);
+
+    table.times("write", &baseline_writes);
+    table.times("write during a backup", &writes_during_backup);
     table.times(&format!("backup of {OBJECTS} objects"), &backups);
     table.times("restore until the API serves", &restores);
     table.once(
         "server CPU per object backed up",
-        format!("{:.1} µs", cpu.as_secs_f64() * 1e6 / (runs * OBJECTS) as f64),
+        format!("{:.1} µs", backup_cpu.as_secs_f64() * 1e6 / (runs * OBJECTS) as f64),
     );
     table.once("backup size", format!("{:.1} MB", file.metadata()?.len() as f64 / 1e6));
     Ok(())
@@ -87,16 +95,17 @@ async fn write_during(
             result = &mut work => return result,
             () = tokio::time::sleep(PAUSE) => {}
         }
-        let begun = Instant::now();
+
+        let start = Instant::now();
         create(connection).await?;
-        samples.add(begun.elapsed());
+        samples.add(start.elapsed());
     }
 }
 
-/// Runs `skiff backup WORDS PATH FILE`.
-async fn skiff(words: &[&str], path: &Path, file: &Path) -> anyhow::Result<()> {
+/// Runs `skiff backup ARGS PATH FILE`.
+async fn skiff(args: &[&str], path: &Path, file: &Path) -> anyhow::Result<()> {
     let mut command = tokio::process::Command::new(skiff_base::process::binary()?);
-    let done = command.arg("backup").args(words).args([path, file]).output().await?;
-    ensure!(done.status.success(), "skiff backup {}: {}", words[0], String::from_utf8_lossy(&done.stderr));
+    let output = command.arg("backup").args(args).args([path, file]).output().await?;
+    ensure!(output.status.success(), "skiff backup {}: {}", args[0], String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

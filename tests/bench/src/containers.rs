@@ -34,7 +34,7 @@ pub fn image(store: &ImageStore) -> anyhow::Result<()> {
     built.map(drop).context("building an image from /bin/busybox; install busybox-static")
 }
 
-pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -> anyhow::Result<()> {
+pub async fn measure(runs: usize, oci_runtimes: &[PathBuf], table: &mut ResultTable) -> anyhow::Result<()> {
     let dir = Scratch(folder("containers"));
     let name = format!("skiff-bench-{}", std::process::id());
     let runtime = Runtime::open(RuntimeConfig {
@@ -44,57 +44,67 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -
         insecure_registries: Vec::new(),
     })?;
     runtime.trash().start()?;
+
     image(runtime.images())?;
-    if let Some(other) = others.first() {
-        bundle(other, &dir.0)?;
+    if let Some(oci_runtime) = oci_runtimes.first() {
+        bundle(oci_runtime, &dir.0)?;
     }
-    let pod = |id: &str| runtime.create_pod(PodSpec { id: id.into(), ..PodSpec::default() });
-    let lasting = pod("lasting").await?;
-    let in_new_pod = async |n: usize| {
+
+    let create_pod = |id: &str| runtime.create_pod(PodSpec { id: id.into(), ..PodSpec::default() });
+    let shared_pod = create_pod("lasting").await?;
+    let run_in_new_pod = async |n: usize| {
         let id = format!("c{n}");
-        let own = pod(&id).await?;
-        run(&own, &id).await?;
-        anyhow::Ok(own.delete().await?)
+        let new_pod = create_pod(&id).await?;
+        run(&new_pod, &id).await?;
+        anyhow::Ok(new_pod.delete().await?)
     };
-    let by_other = |other: &Path, n: usize| run_on_overlay(other, &dir.0, &format!("{name}-{n}"));
-    let (mut within, mut alone, mut theirs) =
-        (Samples::default(), Samples::default(), vec![Samples::default(); others.len()]);
+    let run_with_oci = |oci_runtime: &Path, n: usize| run_on_overlay(oci_runtime, &dir.0, &format!("{name}-{n}"));
+
+    let mut shared_pod_samples = Samples::default();
+    let mut new_pod_samples = Samples::default();
+    let mut oci_samples = vec![Samples::default(); oci_runtimes.len()];
     for n in 0..runs {
         let id = format!("c{n}");
-        let begun = Instant::now();
-        run(&lasting, &id).await?;
-        lasting.remove_container(&id).await?;
-        within.add(begun.elapsed());
+        let start = Instant::now();
+        run(&shared_pod, &id).await?;
+        shared_pod.remove_container(&id).await?;
+        shared_pod_samples.add(start.elapsed());
         runtime.trash().emptied().await;
-        let begun = Instant::now();
-        in_new_pod(n).await?;
-        alone.add(begun.elapsed());
+
+        let start = Instant::now();
+        run_in_new_pod(n).await?;
+        new_pod_samples.add(start.elapsed());
         runtime.trash().emptied().await;
-        for (other, samples) in others.iter().zip(&mut theirs) {
-            let begun = Instant::now();
-            by_other(other, n)?;
-            samples.add(begun.elapsed());
+
+        for (oci_runtime, samples) in oci_runtimes.iter().zip(&mut oci_samples) {
+            let start = Instant::now();
+            run_with_oci(oci_runtime, n)?;
+            samples.add(start.elapsed());
         }
     }
-    let name_of = |other: &Path| other.file_name().unwrap_or_default().display().to_string();
-    table.times("container: create, start, exit, delete", &within);
-    table.times("... in a new pod (helper, namespaces)", &alone);
-    for (other, samples) in others.iter().zip(&theirs) {
-        table.times(&format!("... by {}, with namespaces", name_of(other)), samples);
+
+    let name_of = |oci_runtime: &Path| oci_runtime.file_name().unwrap_or_default().display().to_string();
+    table.times("container: create, start, exit, delete", &shared_pod_samples);
+    table.times("... in a new pod (helper, namespaces)", &new_pod_samples);
+    for (oci_runtime, samples) in oci_runtimes.iter().zip(&oci_samples) {
+        table.times(&format!("... by {}, with namespaces", name_of(oci_runtime)), samples);
     }
+
     let meter = Meter::start()?;
     for n in 0..runs {
-        in_new_pod(n).await?;
+        run_in_new_pod(n).await?;
     }
     runtime.trash().emptied().await;
     meter.report(table, "back to back, by Skiff", "container", runs)?;
-    for other in others {
+
+    for oci_runtime in oci_runtimes {
         let meter = Meter::start()?;
-        (0..runs).try_for_each(|n| by_other(other, n))?;
-        let name = name_of(other);
+        (0..runs).try_for_each(|n| run_with_oci(oci_runtime, n))?;
+        let name = name_of(oci_runtime);
         meter.report(table, &format!("back to back, by {name}"), &format!("{name}_container"), runs)?;
     }
-    Ok(lasting.delete().await?)
+
+    Ok(shared_pod.delete().await?)
 }
 
 /// Measures elapsed time, and the CPU time of the whole machine.
@@ -112,9 +122,10 @@ impl Meter {
     /// Adds a row with both times since the start for each of `count` operations, and the figure `NAME_cpu_ms`.
     pub fn report(self, table: &mut ResultTable, what: &str, name: &str, count: usize) -> anyhow::Result<()> {
         let now = Meter::start()?;
-        let ms = |all: Duration| all.as_secs_f64() * 1000.0 / count as f64;
+        let ms = |total: Duration| total.as_secs_f64() * 1000.0 / count as f64;
         let elapsed_ms = ms(now.0 - self.0);
         let cpu_ms = ms(now.1.saturating_sub(self.1));
+
         table.once(&format!("{what}: time, CPU of the machine"), format!("{elapsed_ms:.1} ms, {cpu_ms:.1} ms"));
         table.figure(&format!("{name}_cpu_ms"), cpu_ms);
         Ok(())
@@ -129,41 +140,43 @@ async fn run(pod: &Pod, id: &str) -> anyhow::Result<()> {
 }
 
 /// Creates that runtime's default bundle, running `true` without a terminal.
-fn bundle(other: &Path, dir: &Path) -> anyhow::Result<()> {
+fn bundle(oci_runtime: &Path, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir(dir.join("rootfs"))?;
     std::fs::create_dir_all(dir.join("layer/bin"))?;
     std::fs::copy(BUSYBOX, dir.join("layer/bin/busybox"))?;
-    call(other, dir, &["spec"])?;
+    call(oci_runtime, dir, &["spec"])?;
+
     let mut config: Value = skiff_json::from_slice(&std::fs::read(dir.join("config.json"))?)?;
     config["process"]["terminal"] = false.into();
     config["process"]["args"] = [BUSYBOX, "true"].into();
     let denied: Vec<&str> = skiff_runtime::restricted_calls().collect();
     config["linux"]["seccomp"] =
         json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": denied, "action": "SCMP_ACT_ERRNO"}]});
+
     Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
 }
 
-fn run_on_overlay(other: &Path, dir: &Path, id: &str) -> anyhow::Result<()> {
-    let own = dir.join("own");
+fn run_on_overlay(oci_runtime: &Path, dir: &Path, id: &str) -> anyhow::Result<()> {
+    let overlay_dir = dir.join("own");
     let root = dir.join("rootfs");
-    std::fs::create_dir_all(own.join("upper"))?;
-    std::fs::create_dir(own.join("work"))?;
+    std::fs::create_dir_all(overlay_dir.join("upper"))?;
+    std::fs::create_dir(overlay_dir.join("work"))?;
     let options = format!("lowerdir={0}/layer,upperdir={0}/own/upper,workdir={0}/own/work,volatile", dir.display());
     mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
 
-    let outcome = call(other, dir, &["run", id]);
+    let outcome = call(oci_runtime, dir, &["run", id]);
 
     umount(&root)?;
-    std::fs::remove_dir_all(own)?;
+    std::fs::remove_dir_all(overlay_dir)?;
     outcome
 }
 
-fn call(other: &Path, dir: &Path, args: &[&str]) -> anyhow::Result<()> {
-    let ended = Command::new(other).args(args).current_dir(dir).stdin(Stdio::null()).status();
+fn call(oci_runtime: &Path, dir: &Path, args: &[&str]) -> anyhow::Result<()> {
+    let status = Command::new(oci_runtime).args(args).current_dir(dir).stdin(Stdio::null()).status();
     ensure!(
-        ended.with_context(|| format!("running {}", other.display()))?.success(),
+        status.with_context(|| format!("running {}", oci_runtime.display()))?.success(),
         "{} {args:?} failed",
-        other.display()
+        oci_runtime.display()
     );
     Ok(())
 }

@@ -23,8 +23,9 @@ pub async fn measure(count: usize, rest: Duration, table: &mut ResultTable) -> a
     tokio::time::sleep(rest).await;
     let before = server.used()?;
     table.once("no CRDs", format!("{:.0} MB", before.memory_mb));
-    let begun = Instant::now();
-    let made = (0..CLIENTS).map(|first| {
+
+    let start = Instant::now();
+    let clients = (0..CLIENTS).map(|first| {
         let api = server.api.clone();
         async move {
             for n in (first..count).step_by(CLIENTS) {
@@ -33,37 +34,44 @@ pub async fn measure(count: usize, rest: Duration, table: &mut ResultTable) -> a
             anyhow::Ok(())
         }
     });
-    try_join_all(made).await?;
+    try_join_all(clients).await?;
     served(&server.api, count - 1).await?;
-    let took = begun.elapsed();
-    let mut one = Samples::default();
+    let elapsed = start.elapsed();
+
+    let mut serve_latencies = Samples::default();
     for n in count..count + 20 {
         server.api.post(DEFINITIONS, &definition(n)).await?;
-        let responded = Instant::now();
+        let responded_at = Instant::now();
         served(&server.api, n).await?;
-        one.add(responded.elapsed());
+        serve_latencies.add(responded_at.elapsed());
     }
+
     tokio::time::sleep(rest).await;
     let after = server.used()?;
-    let grown = after.memory_mb - before.memory_mb;
-    table.once(&format!("{count} CRDs created and served"), format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
-    table.times("one more CRD: response to served", &one);
-    let begun = Instant::now();
+    let growth_mb = after.memory_mb - before.memory_mb;
+    table.once(
+        &format!("{count} CRDs created and served"),
+        format!("{:.1} s, {growth_mb:.0} MB more", elapsed.as_secs_f64()),
+    );
+    table.times("one more CRD: response to served", &serve_latencies);
+
+    let start = Instant::now();
     server = server.restart().await?;
     served(&server.api, count - 1).await?;
-    let took = begun.elapsed();
+    let elapsed = start.elapsed();
+
     tokio::time::sleep(rest).await;
-    let grown = server.used()?.memory_mb - before.memory_mb;
-    table.once("restart with all CRDs", format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
+    let growth_mb = server.used()?.memory_mb - before.memory_mb;
+    table.once("restart with all CRDs", format!("{:.1} s, {growth_mb:.0} MB more", elapsed.as_secs_f64()));
     Ok(())
 }
 
 /// Waits until the custom resource can be listed.
 async fn served(api: &Api, n: usize) -> anyhow::Result<()> {
     let path = format!("/apis/{GROUP}/v1/things{n}");
-    let begun = Instant::now();
+    let start = Instant::now();
     while api.get(&path).await.is_err() {
-        if begun.elapsed() > TIMEOUT {
+        if start.elapsed() > TIMEOUT {
             bail!("{path} is not served after {} s", TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -83,9 +91,11 @@ fn definition(n: usize) -> Value {
         let fields: Map = (first..first + 10).map(field).collect();
         (format!("part{first}"), json!({"type": "object", "properties": fields}))
     };
+
     let spec: Map = (0..FIELDS).step_by(10).map(group).collect();
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "properties": spec}, "status": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
+
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": format!("things{n}.{GROUP}")},

@@ -17,6 +17,7 @@ static UNTIED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 pub(crate) fn skiff(args: &[&str], dir: Option<&Path>) -> anyhow::Result<String> {
     let mut command = Command::new(skiff_base::process::binary().context("finding this binary")?);
     command.args(args).args(dir.into_iter().flat_map(|dir| [Path::new("--dir"), dir]));
+
     let output = command.output().context("running skiff")?;
     ensure!(output.status.success(), "skiff {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -41,12 +42,14 @@ pub(crate) fn folder(name: &str) -> PathBuf {
 /// Starts a cluster that stops when it is dropped or this process exits, or else in [`remove_untied`].
 pub(crate) async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<LocalCluster> {
     outln!("\n==> {name}: {servers} servers, {agents} agents");
+
     if *IS_OLD_RELEASE {
         let dir = folder(name);
         UNTIED.lock().unwrap_or_else(PoisonError::into_inner).push(dir.clone());
         skiff(&["up", &format!("--servers={servers}"), &format!("--agents={agents}")], Some(&dir))?;
         return LocalCluster::open(&dir);
     }
+
     LocalCluster::start(&ClusterSpec {
         dir: folder(name),
         servers,

@@ -113,42 +113,49 @@ enum Benchmark {
 fn main() -> anyhow::Result<ExitCode> {
     // The container benchmark starts its pod helpers from this binary.
     skiff_runtime::maybe_run_helper();
+
     // A local cluster starts its supervisor from this binary too.
     if let [command, spec] = &std::env::args_os().skip(1).collect::<Vec<_>>()[..]
         && command == "local-supervisor"
     {
         return skiff_local::supervisor_main(spec.as_ref()).map(|()| ExitCode::SUCCESS);
     }
+
     skiff_identity::install_crypto();
     let args = <BenchArgs as clap::Parser>::parse();
     let skiff = args.skiff.clone().unwrap_or(std::env::current_exe()?.with_file_name("skiff"));
     anyhow::ensure!(skiff.is_file(), "{} does not exist; build skiff, or name it with --skiff", skiff.display());
     skiff_base::process::set_binary(std::path::absolute(skiff)?);
+
     skiff_daemon::process::block_on(2, run(args))
 }
 
 /// Runs the benchmarks in sequence. Their clusters are always removed.
 async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    let all = [Benchmark::Up, Benchmark::Start, Benchmark::Leader, Benchmark::Node, Benchmark::Idle];
-    let what = if args.what.is_empty() { all.to_vec() } else { args.what.clone() };
+    let defaults = [Benchmark::Up, Benchmark::Start, Benchmark::Leader, Benchmark::Node, Benchmark::Idle];
+    let benchmarks = if args.what.is_empty() { defaults.to_vec() } else { args.what.clone() };
+
     let mut table = ResultTable::default();
-    let measured = tokio::select! {
-        measured = measure(&what, &args, &mut table) => measured,
+    let result = tokio::select! {
+        result = measure(&benchmarks, &args, &mut table) => result,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
+
     fixture::remove_untied();
     table.print();
-    measured?;
+    result?;
+
     if let Some(path) = &args.json {
         table.append_figures(path)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
-    let runs = |own: usize| args.runs.unwrap_or(own).max(1);
-    for what in what {
-        match what {
+async fn measure(benchmarks: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
+    let runs = |default: usize| args.runs.unwrap_or(default).max(1);
+
+    for benchmark in benchmarks {
+        match benchmark {
             Benchmark::Up => up::measure(runs(10), table).await?,
             Benchmark::Start => start::measure(runs(50), table).await?,
             Benchmark::Containers => containers::measure(runs(200), &args.beside, table).await?,

@@ -19,63 +19,73 @@ const REPLICAS: usize = 6;
 
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("node", 3, 3).await?;
-    let world = DemoClient::new(&cluster);
+    let demo = DemoClient::new(&cluster);
     let host = &cluster.host;
+
     demo_image::upload(&cluster.api).await?;
-    world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
-    world.patch_deployment(json!({"spec": {"replicas": REPLICAS}})).await?;
-    let ready = || async { Ok(world.ready_web().await?.len() == REPLICAS) };
+    demo.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
+    demo.patch_deployment(json!({"spec": {"replicas": REPLICAS}})).await?;
+
+    let all_pods_ready = || async { Ok(demo.ready_web().await?.len() == REPLICAS) };
     let mut withdrawn = Samples::default();
-    let mut followed = Samples::default();
+    let mut propagated = Samples::default();
     let mut replaced = Samples::default();
-    let mut returned = Samples::default();
+    let mut rejoined = Samples::default();
     for _ in 0..runs {
-        world.until("all pods are Ready", TIMEOUT, ready).await?;
-        let victim = fullest(&world).await?;
-        let lost = Instant::now();
+        demo.until("all pods are Ready", TIMEOUT, all_pods_ready).await?;
+        let victim = fullest(&demo).await?;
+
+        let lost_at = Instant::now();
         host.kill(&victim, Signal::SIGKILL)?;
         host.cut(&victim, Direction::Both)?;
-        let at = AtomicU64::new(0);
-        let gone = || async {
-            let (nodes, revision) = world.endpoint_nodes().await?;
-            at.store(revision, Ordering::Relaxed);
+
+        let withdrawal_revision = AtomicU64::new(0);
+        let is_withdrawn = || async {
+            let (nodes, revision) = demo.endpoint_nodes().await?;
+            withdrawal_revision.store(revision, Ordering::Relaxed);
             Ok(!nodes.contains(&victim))
         };
-        world.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
-        withdrawn.add(lost.elapsed());
-        let applied = || async { world.all_have_applied(at.load(Ordering::Relaxed), &victim).await };
-        world.until("the other nodes have applied the change", TIMEOUT, applied).await?;
-        followed.add(lost.elapsed());
-        let elsewhere = || async {
-            let pods = world.ready_web().await?;
-            Ok(pods.iter().filter(|p| p.node_name() != Some(&victim)).count() == REPLICAS)
+        demo.until("its endpoints are withdrawn", TIMEOUT, is_withdrawn).await?;
+        withdrawn.add(lost_at.elapsed());
+
+        let is_applied = || async { demo.all_have_applied(withdrawal_revision.load(Ordering::Relaxed), &victim).await };
+        demo.until("the other nodes have applied the change", TIMEOUT, is_applied).await?;
+        propagated.add(lost_at.elapsed());
+
+        let is_replaced = || async {
+            let pods = demo.ready_web().await?;
+            Ok(pods.iter().filter(|pod| pod.node_name() != Some(&victim)).count() == REPLICAS)
         };
-        world.until("replacements are Ready", TIMEOUT, elsewhere).await?;
-        replaced.add(lost.elapsed());
-        let back = Instant::now();
+        demo.until("replacements are Ready", TIMEOUT, is_replaced).await?;
+        replaced.add(lost_at.elapsed());
+
+        let restored_at = Instant::now();
         host.heal(&victim)?;
         host.restart(&victim)?;
-        let adopted = || async {
-            let nodes = world.api.get("/api/v1/nodes").await?;
-            let all = items(&nodes).filter(|n| is_ready(n)).count() == 3;
-            Ok(all && world.pods("app=web").await?.len() == REPLICAS)
+        let is_adopted = || async {
+            let nodes = demo.api.get("/api/v1/nodes").await?;
+            let all_nodes_ready = items(&nodes).filter(|node| is_ready(node)).count() == 3;
+            Ok(all_nodes_ready && demo.pods("app=web").await?.len() == REPLICAS)
         };
-        world.until("the node is back and the surplus pods are gone", TIMEOUT, adopted).await?;
-        returned.add(back.elapsed());
+        demo.until("the node is back and the surplus pods are gone", TIMEOUT, is_adopted).await?;
+        rejoined.add(restored_at.elapsed());
     }
+
     table.times("node lost to endpoints withdrawn", &withdrawn);
-    table.times("node lost to the other nodes' rules", &followed);
+    table.times("node lost to the other nodes' rules", &propagated);
     table.times("node lost to replacements Ready", &replaced);
-    table.times("node back to adopted", &returned);
+    table.times("node back to adopted", &rejoined);
+
     cluster.host.shutdown()
 }
 
 /// Returns the node that runs the most `web` pods.
-async fn fullest(world: &DemoClient<'_>) -> anyhow::Result<String> {
+async fn fullest(demo: &DemoClient<'_>) -> anyhow::Result<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for pod in world.ready_web().await? {
+    for pod in demo.ready_web().await? {
         *counts.entry(pod.node_name().unwrap_or_default().to_owned()).or_default() += 1;
     }
+
     let fullest = counts.into_iter().max_by_key(|(_, count)| *count);
     fullest.map(|(node, _)| node).ok_or_else(|| anyhow::anyhow!("no pod of web is Ready"))
 }

@@ -30,59 +30,69 @@ pub async fn import_image(cluster: &LocalCluster) -> anyhow::Result<()> {
     let dir = cluster.dir.join("image");
     let archive = cluster.dir.join("image.tar");
     let store = ImageStore::open(&dir, &[])?;
+
     image(&store)?;
     store.export(IMAGE, std::fs::File::create(&archive)?)?;
     cluster.api.put_image(&archive).await?;
+
     std::fs::remove_file(archive)?;
     Ok(std::fs::remove_dir_all(dir)?)
 }
 
-/// `most` is the final number of pods; a tenth of them are created and deleted at a time.
-pub async fn measure(most: usize, is_brief: bool, table: &mut ResultTable) -> anyhow::Result<()> {
+/// `max_pods` is the final number of pods; a tenth of them are created and deleted at a time.
+pub async fn measure(max_pods: usize, is_brief: bool, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("pods", 1, 1).await?;
     let api = &cluster.api;
-    let some = most.div_ceil(10);
+    let batch_size = max_pods.div_ceil(10);
     import_image(&cluster).await?;
+
     let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
     let agent = cluster.host.outer_pid(agent.context("the agent is not running")?)?;
 
-    run(api, 0..some, pod).await?;
+    run(api, 0..batch_size, pod).await?;
     if !is_brief {
-        table.once(&format!("agent with {some} idle pods: PSS, share of a core"), idle(agent).await?);
-        table.times("exec of `true`, on a new connection", &execs(api, some).await?);
+        table.once(&format!("agent with {batch_size} idle pods: PSS, share of a core"), idle(agent).await?);
+        table.times("exec of `true`, on a new connection", &execs(api, batch_size).await?);
     }
     remove(api, PODS).await?;
 
-    let begun = Instant::now();
+    let start = Instant::now();
     let meter = Meter::start()?;
     for _ in 0..5 {
-        run(api, 0..some, pod).await?;
+        run(api, 0..batch_size, pod).await?;
         remove(api, PODS).await?;
     }
-    let rate = (5 * some) as f64 / begun.elapsed().as_secs_f64();
+
+    let rate = (5 * batch_size) as f64 / start.elapsed().as_secs_f64();
     table.once(
-        &format!("pods created, Running with network, and deleted: 5 times {some}"),
+        &format!("pods created, Running with network, and deleted: 5 times {batch_size}"),
         format!("{rate:.0} a second"),
     );
     table.figure("churn_per_s", rate);
-    meter.report(table, "... for each", "churn", 5 * some)?;
+    meter.report(table, "... for each", "churn", 5 * batch_size)?;
+
     if is_brief {
         return cluster.host.shutdown();
     }
-    table
-        .once(&format!("{some} PVCs created, bound, mounted and deleted"), format!("{:.1?}", claims(api, some).await?));
 
-    let begun = Instant::now();
-    run(api, 0..most, pod).await?;
     table.once(
-        &format!("{most} pods Running ({} with an address)", most.min(PODS_WITH_IP)),
-        format!("{:.1?}", begun.elapsed()),
+        &format!("{batch_size} PVCs created, bound, mounted and deleted"),
+        format!("{:.1?}", claims(api, batch_size).await?),
     );
-    let each = |kib: u64| kib as f64 * 1024.0 / 1e6 / most as f64;
+
+    let start = Instant::now();
+    run(api, 0..max_pods, pod).await?;
+    table.once(
+        &format!("{max_pods} pods Running ({} with an address)", max_pods.min(PODS_WITH_IP)),
+        format!("{:.1?}", start.elapsed()),
+    );
+
+    let mb_per_pod = |kib: u64| kib as f64 * 1024.0 / 1e6 / max_pods as f64;
     table.once(
         "... PSS for each: helper + agent",
-        format!("{:.2} + {:.2} MB", each(helpers_kib(&cluster)?), each(pss_kib(agent)?)),
+        format!("{:.2} + {:.2} MB", mb_per_pod(helpers_kib(&cluster)?), mb_per_pod(pss_kib(agent)?)),
     );
+
     remove(api, PODS).await?;
     cluster.host.shutdown()
 }
@@ -100,29 +110,32 @@ async fn claims(api: &Api, count: usize) -> anyhow::Result<Duration> {
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": format!("p{n}")},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}})
     };
-    let user = |n| {
+    let pod_with_claim = |n| {
         let mut pod = pod(n);
         pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": format!("p{n}")}}]);
         pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
         pod
     };
-    let begun = Instant::now();
+
+    let start = Instant::now();
     create(api, CLAIMS, 0..count, claim).await?;
-    run(api, 0..count, user).await?;
+    run(api, 0..count, pod_with_claim).await?;
+
     remove(api, PODS).await?;
     remove(api, CLAIMS).await?;
     until_none(api, "/api/v1/persistentvolumes").await?;
-    Ok(begun.elapsed())
+    Ok(start.elapsed())
 }
 
 async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) -> Value) -> anyhow::Result<()> {
     let client = async |first: usize| {
-        let mut line = api.open_connection().await?;
+        let mut connection = api.open_connection().await?;
         for n in numbers.clone().skip(first).step_by(CLIENTS) {
-            line.fetch("POST", path, "application/json", object(n).to_string().into()).await?;
+            connection.fetch("POST", path, "application/json", object(n).to_string().into()).await?;
         }
         anyhow::Ok(())
     };
+
     try_join_all((0..CLIENTS).map(client)).await.map(drop)
 }
 
@@ -130,9 +143,10 @@ async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) 
 async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyhow::Result<()> {
     let mut watch =
         api.stream(&format!("{PODS}?watch=true&fieldSelector=status.phase%3DRunning"), "application/json").await?;
+
     let mut missing = numbers.len();
     let mut pending = Vec::new();
-    let seen = async {
+    let all_running = async {
         while missing > 0 {
             let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.ok().flatten();
             pending.extend(
@@ -144,7 +158,8 @@ async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyho
         }
         Ok(())
     };
-    tokio::try_join!(create(api, PODS, numbers, pod), seen).map(drop)
+
+    tokio::try_join!(create(api, PODS, numbers, pod), all_running).map(drop)
 }
 
 /// Deletes a collection and waits. A pod object disappears only after its node has cleaned up.
@@ -154,10 +169,10 @@ async fn remove(api: &Api, path: &str) -> anyhow::Result<()> {
 }
 
 async fn until_none(api: &Api, path: &str) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    let mut line = api.open_connection().await?;
-    while items(&line.call("GET", &format!("{path}?limit=1"), "", Default::default()).await?).next().is_some() {
-        ensure!(begun.elapsed() < TIMEOUT, "some of {path} were not deleted");
+    let start = Instant::now();
+    let mut connection = api.open_connection().await?;
+    while items(&connection.call("GET", &format!("{path}?limit=1"), "", Default::default()).await?).next().is_some() {
+        ensure!(start.elapsed() < TIMEOUT, "some of {path} were not deleted");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -167,6 +182,7 @@ async fn idle(agent: i32) -> anyhow::Result<String> {
     tokio::time::sleep(REST[0]).await;
     let before = cpu_time(agent)?;
     tokio::time::sleep(REST[1]).await;
+
     let share = 100.0 * cpu_time(agent)?.saturating_sub(before).div_duration_f64(REST[1]);
     Ok(format!("{:.1} MB, {share:.2} %", pss_kib(agent)? as f64 * 1024.0 / 1e6))
 }
@@ -175,8 +191,9 @@ async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
     let mut samples = Samples::default();
     for n in 0..pods {
         let path = format!("{PODS}/p{n}/exec?stdout=true&command={BUSYBOX}&command=true");
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut socket = api.websocket(&path, "v5.channel.k8s.io").await?;
+
         loop {
             match &socket.next().await.context("an exec ended without a status")??.into_data()[..] {
                 [3, status @ ..] if skiff_json::from_slice::<Value>(status)?["status"] == "Success" => break,
@@ -184,15 +201,18 @@ async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
                 _ => {}
             }
         }
-        samples.add(begun.elapsed());
+        samples.add(start.elapsed());
     }
+
     Ok(samples)
 }
 
 fn helpers_kib(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let command = format!("skiff-pod\0{}/", cluster.dir.display());
-    let is_helper =
-        |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|its| its.starts_with(&command));
+    let is_helper = |pid: &i32| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|cmdline| cmdline.starts_with(&command))
+    };
+
     let pids = std::fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(is_helper).map(pss_kib).sum()
 }

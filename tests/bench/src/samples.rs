@@ -65,7 +65,7 @@ impl ResultTable {
     }
 
     pub fn print(&self) {
-        let width = self.lines.iter().map(|l| l[0].chars().count()).max().unwrap_or(0);
+        let width = self.lines.iter().map(|row| row[0].chars().count()).max().unwrap_or(0);
         outln!("\n{:<width$}  {:>4}  {:>20}  {:>9}  {:>9}", "MEASURED", "N", "P50", "P99", "MAX");
         for [what, n, p50, p99, max] in &self.lines {
             outln!("{what:<width$}  {n:>4}  {p50:>20}  {p99:>9}  {max:>9}");

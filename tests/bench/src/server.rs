@@ -36,12 +36,12 @@ impl ProcessUsage {
     /// # Errors
     /// Fails if a process has exited.
     pub fn of(pids: &[i32]) -> anyhow::Result<ProcessUsage> {
-        let mut used = ProcessUsage { cpu_time: Duration::ZERO, memory_mb: 0.0 };
+        let mut usage = ProcessUsage { cpu_time: Duration::ZERO, memory_mb: 0.0 };
         for pid in pids {
-            used.cpu_time += cpu_time(*pid)?;
-            used.memory_mb += pss_kib(*pid)? as f64 * 1024.0 / 1e6;
+            usage.cpu_time += cpu_time(*pid)?;
+            usage.memory_mb += pss_kib(*pid)? as f64 * 1024.0 / 1e6;
         }
-        Ok(used)
+        Ok(usage)
     }
 }
 
@@ -60,29 +60,33 @@ impl BenchServer {
         let (port, peer_port) = free_ports().context("finding free ports")?;
         let log_path = dir.join("server.log");
         let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
-        let own = skiff_base::process::binary().context("finding this binary")?;
-        let mut command = Command::new(own);
+
+        let binary = skiff_base::process::binary().context("finding this binary")?;
+        let mut command = Command::new(binary);
         command.arg("server").args((!*IS_OLD_RELEASE).then_some("--config=/dev/null"));
         command.args(["--no-agent", "--name", "s1", "--advertise", "127.0.0.1", "--data-dir"]).arg(dir);
         command.args(["--listen", &SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()]);
         command.args(["--peer-port", &peer_port.to_string(), "--cluster-cidr", CLUSTER_CIDR]);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let process = command.spawn().context("starting the server")?;
+
         let kubeconfig = ServerFiles::new(dir.to_owned())?.admin_kubeconfig();
-        let mut starting = StartupGuard { process: Some(process), dir: dir.to_owned() };
-        let begun = Instant::now();
+        let mut guard = StartupGuard { process: Some(process), dir: dir.to_owned() };
+
+        let start_time = Instant::now();
         loop {
             if let Ok(api) = Api::from_kubeconfig(&kubeconfig)
                 && api.get("/api/v1/namespaces/default").await.is_ok()
             {
-                let process = starting.process.take().context("the server's process is gone")?;
+                let process = guard.process.take().context("the server's process is gone")?;
                 return Ok(BenchServer { process, dir: dir.to_owned(), api });
             }
-            let ended = starting.process.as_mut().and_then(|process| process.try_wait().transpose());
-            if ended.is_some() || begun.elapsed() > START_TIMEOUT {
+
+            let exit_status = guard.process.as_mut().and_then(|process| process.try_wait().transpose());
+            if exit_status.is_some() || start_time.elapsed() > START_TIMEOUT {
                 let log = std::fs::read_to_string(&log_path).unwrap_or_default();
-                let last = log.lines().last().unwrap_or("its log is empty").to_owned();
-                bail!("the server does not respond after {:.1} s: {last}", begun.elapsed().as_secs_f64());
+                let last_line = log.lines().last().unwrap_or("its log is empty").to_owned();
+                bail!("the server does not respond after {:.1} s: {last_line}", start_time.elapsed().as_secs_f64());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -135,10 +139,11 @@ impl Drop for StartupGuard {
 fn kill_and_clean_up(process: &mut Child, dir: &Path) {
     let _ = process.kill();
     let _ = process.wait();
+
     if dir.as_os_str().is_empty() {
         return;
     }
-    if let Err(e) = std::fs::remove_dir_all(dir) {
-        outln!("    could not remove {}: {e}", dir.display());
+    if let Err(error) = std::fs::remove_dir_all(dir) {
+        outln!("    could not remove {}: {error}", dir.display());
     }
 }

@@ -31,25 +31,29 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
     let cluster = cluster("start", 1, NODES.len()).await?;
     let api = &cluster.api;
     demo_image::upload(api).await?;
+
     // Every node fetches the image once.
     for node in NODES {
         start(api, &format!("first-{node}"), Some(node)).await?;
     }
+
     let mut acknowledged = Samples::default();
     let mut stages: [Samples; STAGES.len()] = Default::default();
     let meter = Meter::start()?;
     for n in 0..runs {
-        let started = start(api, &format!("pod-{n}"), None).await?;
-        acknowledged.add(started.acknowledged);
-        for (samples, took) in stages.iter_mut().zip(started.stages) {
-            samples.add(took);
+        let latencies = start(api, &format!("pod-{n}"), None).await?;
+        acknowledged.add(latencies.acknowledged);
+        for (samples, latency) in stages.iter_mut().zip(latencies.stages) {
+            samples.add(latency);
         }
     }
+
     meter.report(table, "pod: started and deleted", "start", runs)?;
     table.times("pod: POST acknowledged", &acknowledged);
     for ((name, _), samples) in STAGES.iter().zip(&stages) {
         table.times(&format!("pod: POST sent to {name}"), samples);
     }
+
     cluster.host.shutdown()
 }
 
@@ -65,6 +69,7 @@ async fn start(api: &Api, name: &str, node: Option<&str>) -> anyhow::Result<Star
     let revision = list["metadata"]["resourceVersion"].as_str().context("a list without a revision")?;
     let path = format!("{PODS}?watch=true&resourceVersion={revision}&fieldSelector=metadata.name%3D{name}");
     let watch = api.stream(&path, "application/json").await?;
+
     let mut pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {
@@ -75,39 +80,45 @@ async fn start(api: &Api, name: &str, node: Option<&str>) -> anyhow::Result<Star
     if let Some(node) = node {
         pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
     }
-    let begun = Instant::now();
-    let seen = tokio::time::timeout(TIMEOUT, until_ready(watch, begun));
+
+    let sent_at = Instant::now();
+    let ready = tokio::time::timeout(TIMEOUT, until_ready(watch, sent_at));
     let post = async {
         api.post(PODS, &pod).await?;
-        anyhow::Ok(begun.elapsed())
+        anyhow::Ok(sent_at.elapsed())
     };
-    let (acknowledged, seen) = tokio::join!(post, seen);
+    let (acknowledged, ready) = tokio::join!(post, ready);
     let acknowledged = acknowledged?;
-    let stages = seen.with_context(|| format!("the pod {name} is not Ready after {} s", TIMEOUT.as_secs()))??;
+    let stages = ready.with_context(|| format!("the pod {name} is not Ready after {} s", TIMEOUT.as_secs()))??;
+
     api.delete(&format!("{PODS}/{name}"), &json!({})).await?;
     Ok(StartLatencies { acknowledged, stages })
 }
 
 /// Reads the watch until the pod has reached every stage.
-async fn until_ready(mut watch: hyper::body::Incoming, begun: Instant) -> anyhow::Result<[Duration; STAGES.len()]> {
+async fn until_ready(mut watch: hyper::body::Incoming, sent_at: Instant) -> anyhow::Result<[Duration; STAGES.len()]> {
     let mut reached = [None; STAGES.len()];
     let mut pending = Vec::new();
+
     while let Some(frame) = watch.frame().await {
         let Ok(data) = frame.context("reading the watch")?.into_data() else { continue };
-        let now = begun.elapsed();
+        let elapsed = sent_at.elapsed();
         pending.extend_from_slice(&data);
-        while let Some(end) = pending.iter().position(|b| *b == b'\n') {
+
+        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = pending.drain(..=end).collect();
             let event: Value = skiff_json::from_slice(&line).context("an event of the watch is not JSON")?;
             for (stage, (_, is_reached)) in reached.iter_mut().zip(STAGES) {
                 if stage.is_none() && is_reached(&event["object"]) {
-                    *stage = Some(now);
+                    *stage = Some(elapsed);
                 }
             }
         }
+
         if reached.iter().all(Option::is_some) {
             return Ok(reached.map(Option::unwrap_or_default));
         }
     }
+
     bail!("the watch ended before the pod was Ready")
 }

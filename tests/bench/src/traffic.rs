@@ -20,74 +20,81 @@ const DRAINED: &str = "a3";
 
 pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("traffic", 3, 3).await?;
-    let world = DemoClient { pause: PAUSE, ..DemoClient::new(&cluster) };
+    let demo = DemoClient { pause: PAUSE, ..DemoClient::new(&cluster) };
+
     demo_image::upload(&cluster.api).await?;
-    world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
-    settled(&world, 3).await?;
-    let service = world.api.get("/api/v1/namespaces/default/services/web").await?;
+    demo.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
+    settled(&demo, 3).await?;
+
+    let service = demo.api.get("/api/v1/namespaces/default/services/web").await?;
     let clients = include_str!("../../../manifests/demo/clients.yaml")
         .replace("web.default.svc.cluster.local", service["spec"]["clusterIP"].as_str().unwrap_or_default())
         .replace(r#""100""#, r#""1000", "--timeout-ms", "5000""#);
-    world.apply(&clients).await?;
+    demo.apply(&clients).await?;
     for client in CLIENTS {
-        world.until("the client is running", TIMEOUT, || async { Ok(world.pod(client).await?.is_ready()) }).await?;
+        demo.until("the client is running", TIMEOUT, || async { Ok(demo.pod(client).await?.is_ready()) }).await?;
     }
-    let from = now_ms();
-    let begun = Instant::now();
+
+    let start_ms = now_ms();
+    let start = Instant::now();
     let mut rounds = 0;
     let traffic = loop {
         rounds += 1;
-        round(&world, rounds).await?;
-        let traffic = between(&world, from, now_ms()).await?;
+        round(&demo, rounds).await?;
+        let traffic = between(&demo, start_ms, now_ms()).await?;
         outln!("    round {rounds}: {} succeeded, {} failed {:?}", traffic.ok, traffic.failed, traffic.errors);
         if traffic.ok + traffic.failed >= requests as u64 {
             break traffic;
         }
     };
-    let rate = traffic.ok as f64 / begun.elapsed().as_secs_f64();
+
+    let rate = traffic.ok as f64 / start.elapsed().as_secs_f64();
     table.once(&format!("requests served in {rounds} rounds"), format!("{}, {rate:.0}/s", traffic.ok));
     table.once("requests failed", traffic.failed.to_string());
     table.once("slowest request", format!("{} ms", traffic.slowest_ms));
+
     cluster.host.shutdown()
 }
 
-async fn round(world: &DemoClient<'_>, number: usize) -> anyhow::Result<()> {
+async fn round(demo: &DemoClient<'_>, number: usize) -> anyhow::Result<()> {
     let template = json!({"metadata": {"annotations": {"round": number.to_string()}}});
-    let leader = world.cluster.leader().await?;
-    world.patch_deployment(json!({"spec": {"replicas": 6, "template": template}})).await?;
-    world.until("a new pod is Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() > 3) }).await?;
-    world.cluster.host.kill(&leader, Signal::SIGKILL)?;
-    settled(world, 6).await?;
-    world.cluster.host.restart(&leader)?;
-    world
-        .until("the old leader is serving again", TIMEOUT, || async {
-            world.cluster.has(&leader, skiff_types::keys::LEADER_LEASE)
-        })
-        .await?;
-    cordon(world, true).await?;
-    for pod in world.ready_web().await?.iter().filter(|pod| pod.node_name() == Some(DRAINED)) {
+    let leader = demo.cluster.leader().await?;
+    demo.patch_deployment(json!({"spec": {"replicas": 6, "template": template}})).await?;
+    demo.until("a new pod is Ready", TIMEOUT, || async { Ok(demo.ready_web().await?.len() > 3) }).await?;
+
+    demo.cluster.host.kill(&leader, Signal::SIGKILL)?;
+    settled(demo, 6).await?;
+    demo.cluster.host.restart(&leader)?;
+    demo.until("the old leader is serving again", TIMEOUT, || async {
+        demo.cluster.has(&leader, skiff_types::keys::LEADER_LEASE)
+    })
+    .await?;
+
+    cordon(demo, true).await?;
+    for pod in demo.ready_web().await?.iter().filter(|pod| pod.node_name() == Some(DRAINED)) {
         let name = pod.name();
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-        world.api.post(&format!("/api/v1/namespaces/default/pods/{name}/eviction"), &eviction).await?;
+        demo.api.post(&format!("/api/v1/namespaces/default/pods/{name}/eviction"), &eviction).await?;
     }
-    settled(world, 6).await?;
-    cordon(world, false).await?;
-    world.patch_deployment(json!({"spec": {"replicas": 3}})).await?;
-    settled(world, 3).await
+    settled(demo, 6).await?;
+    cordon(demo, false).await?;
+
+    demo.patch_deployment(json!({"spec": {"replicas": 3}})).await?;
+    settled(demo, 3).await
 }
 
-async fn cordon(world: &DemoClient<'_>, is_closed: bool) -> anyhow::Result<()> {
-    let patch = json!({"spec": {"unschedulable": is_closed}});
-    world.api.patch(&format!("/api/v1/nodes/{DRAINED}"), "application/merge-patch+json", &patch).await?;
+async fn cordon(demo: &DemoClient<'_>, is_unschedulable: bool) -> anyhow::Result<()> {
+    let patch = json!({"spec": {"unschedulable": is_unschedulable}});
+    demo.api.patch(&format!("/api/v1/nodes/{DRAINED}"), "application/merge-patch+json", &patch).await?;
     Ok(())
 }
 
 /// Waits until exactly `replicas` pods exist, all updated and available.
-async fn settled(world: &DemoClient<'_>, replicas: usize) -> anyhow::Result<()> {
-    let done = || async {
-        Ok(world.is_rolled_out(replicas.try_into()?).await?
-            && world.ready_web().await?.len() == replicas
-            && world.pods("app=web").await?.len() == replicas)
+async fn settled(demo: &DemoClient<'_>, replicas: usize) -> anyhow::Result<()> {
+    let is_settled = || async {
+        Ok(demo.is_rolled_out(replicas.try_into()?).await?
+            && demo.ready_web().await?.len() == replicas
+            && demo.pods("app=web").await?.len() == replicas)
     };
-    world.until(&format!("{replicas} pods are available"), TIMEOUT, done).await.map(drop)
+    demo.until(&format!("{replicas} pods are available"), TIMEOUT, is_settled).await.map(drop)
 }

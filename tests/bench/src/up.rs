@@ -8,15 +8,18 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
     outln!("\n==> up: 1 server, 2 agents, until all are Ready");
     let mut samples = Samples::default();
     let run = |args: &'static [&str]| tokio::task::spawn_blocking(move || skiff(args, Some(&folder("up"))));
+
     for _ in 0..runs {
-        let begun = Instant::now();
+        let start = Instant::now();
         let up = run(&["up", "--servers", "1", "--agents", "2"]).await?;
-        let took = begun.elapsed();
+        let elapsed = start.elapsed();
+
         // Always clean up, because a failed start may leave a partial cluster.
         run(&["down"]).await??;
         up?;
-        samples.add(took);
+        samples.add(elapsed);
     }
+
     table.times("up, 1 server and 2 agents, all Ready", &samples);
     Ok(())
 }

@@ -11,8 +11,8 @@ pub struct ClientPool(Vec<Mutex<ApiConnection>>);
 
 impl ClientPool {
     pub async fn connect(api: &Api, clients: usize) -> anyhow::Result<ClientPool> {
-        let lines = try_join_all((0..clients.max(1)).map(|_| api.open_connection())).await?;
-        Ok(ClientPool(lines.into_iter().map(Mutex::new).collect()))
+        let connections = try_join_all((0..clients.max(1)).map(|_| api.open_connection())).await?;
+        Ok(ClientPool(connections.into_iter().map(Mutex::new).collect()))
     }
 
     /// Sends requests `0..count` over whichever connections are free and returns the total time.
@@ -21,9 +21,9 @@ impl ClientPool {
     /// Returns the first failed request's error.
     pub async fn all(&self, count: usize, request: impl Fn(usize) -> Request) -> anyhow::Result<Duration> {
         let next = AtomicUsize::new(0);
-        let begun = Instant::now();
-        let work = self.0.iter().map(|line| async {
-            let mut line = line.lock().await;
+        let start = Instant::now();
+        let workers = self.0.iter().map(|connection| async {
+            let mut connection = connection.lock().await;
             loop {
                 let n = next.fetch_add(1, Ordering::Relaxed);
                 if n >= count {
@@ -31,10 +31,11 @@ impl ClientPool {
                 }
                 let Request { method, path, media, body } = request(n);
                 // Skip decoding the response, which is not server time.
-                line.fetch(method, &path, media, body).await?;
+                connection.fetch(method, &path, media, body).await?;
             }
         });
-        try_join_all(work).await?;
-        Ok(begun.elapsed())
+
+        try_join_all(workers).await?;
+        Ok(start.elapsed())
     }
 }

@@ -26,6 +26,7 @@ impl PodRequests {
         let namespace = format!("skiff-bench-{}", std::process::id());
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         api.post("/api/v1/namespaces", &object).await?;
+
         // Pods are rejected until this account exists. A conflict means that a controller was faster.
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         if let Err(error) = api.post(&format!("/api/v1/namespaces/{namespace}/serviceaccounts"), &account).await
@@ -33,6 +34,7 @@ impl PodRequests {
         {
             return Err(error.into());
         }
+
         Ok(PodRequests { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
     }
 
@@ -60,9 +62,9 @@ impl PodRequests {
         GROUPS
     }
 
-    fn request(&self, method: &'static str, rest: &str, media: &'static str, body: Option<Value>) -> Request {
+    fn request(&self, method: &'static str, suffix: &str, media: &'static str, body: Option<Value>) -> Request {
         let body = body.map(|body| body.to_string().into()).unwrap_or_default();
-        Request { method, path: format!("{}{rest}", self.path), media, body }
+        Request { method, path: format!("{}{suffix}", self.path), media, body }
     }
 
     pub fn create(&self, n: usize) -> Request {
@@ -92,8 +94,8 @@ impl PodRequests {
     pub fn apply(&self, n: usize) -> Request {
         let metadata = json!({"name": format!("p-{n}"), "labels": {"applied": format!("a{n}")}});
         let body = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
-        let place = format!("/p-{n}?fieldManager=bench&force=true");
-        self.request("PATCH", &place, "application/apply-patch+yaml", Some(body))
+        let suffix = format!("/p-{n}?fieldManager=bench&force=true");
+        self.request("PATCH", &suffix, "application/apply-patch+yaml", Some(body))
     }
 
     pub fn list(&self) -> Request {
@@ -130,6 +132,7 @@ fn pod(n: usize) -> Value {
             "volumeMounts": [{"name": "data", "mountPath": "/data"}],
         })
     };
+
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {

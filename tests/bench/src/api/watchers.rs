@@ -21,23 +21,24 @@ pub async fn measure(
     changes: usize,
     drivers: &ClientPool,
 ) -> anyhow::Result<Duration> {
-    let now = api.get(&format!("{}?limit=1", pods.list().path)).await?;
-    let path = pods.watch(now["metadata"]["resourceVersion"].as_str().unwrap_or_default());
+    let list = api.get(&format!("{}?limit=1", pods.list().path)).await?;
+    let path = pods.watch(list["metadata"]["resourceVersion"].as_str().unwrap_or_default());
     let streams = try_join_all((0..watchers).map(|_| api.stream(&path, "application/json"))).await?;
-    let begun = Instant::now();
+
+    let start = Instant::now();
     let receiving = try_join_all(streams.into_iter().map(|stream| count_events(stream, changes)));
-    let all = async { tokio::try_join!(receiving, drivers.all(changes, |n| pods.touch(n))) };
-    let Ok(received) = tokio::time::timeout(TIMEOUT, all).await else {
+    let fan_out = async { tokio::try_join!(receiving, drivers.all(changes, |n| pods.touch(n))) };
+    let Ok(received) = tokio::time::timeout(TIMEOUT, fan_out).await else {
         bail!("some of {watchers} watchers have not received {changes} changes after {} s", TIMEOUT.as_secs())
     };
-    received.map(|_| begun.elapsed())
+    received.map(|_| start.elapsed())
 }
 
-/// Reads until `wanted` events have arrived, one per line.
-async fn count_events(mut stream: Incoming, wanted: usize) -> anyhow::Result<()> {
+/// Reads until `expected` events have arrived, one per line.
+async fn count_events(mut stream: Incoming, expected: usize) -> anyhow::Result<()> {
     let mut received = 0;
-    while received < wanted {
-        let Some(frame) = stream.frame().await else { bail!("a watch ended after {received} of {wanted} events") };
+    while received < expected {
+        let Some(frame) = stream.frame().await else { bail!("a watch ended after {received} of {expected} events") };
         let frame = frame?;
         received += frame.data_ref().map_or(0, |data| data.iter().filter(|byte| **byte == b'\n').count());
     }

@@ -27,37 +27,43 @@ type FirstReview = Arc<OnceLock<Bytes>>;
 pub async fn measure(api: &Api, pods: &PodRequests, table: &mut ResultTable) -> anyhow::Result<()> {
     let ca = Ca::generate()?;
     let first_review = FirstReview::default();
-    let own =
+    let cert_pair =
         ca.issue(&Subject::Server { name: "hook".into(), names: vec![], addresses: vec![Ipv4Addr::LOCALHOST.into()] })?;
+
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("https://{}", listener.local_addr()?);
-    let mut tls = (*skiff_identity::server(ca.certificate(), &own)?).clone();
+    let mut tls = (*skiff_identity::server(ca.certificate(), &cert_pair)?).clone();
     tls.alpn_protocols.clear();
     let _serving = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(tls).into(), first_review.clone())));
 
-    let one = ClientPool::connect(api, 1).await?;
-    let without = one.all(REQUESTS, |n| pods.dry_run_create(n)).await?;
-    api.post(CONFIGURATIONS, &configuration(pods.namespace(), &url, ca.certificate())).await?;
-    let with = async {
-        let begun = Instant::now();
-        while first_review.get().is_none() {
-            anyhow::ensure!(begun.elapsed() < Duration::from_secs(10), "the server does not call the webhook at {url}");
-            one.all(1, |n| pods.dry_run_create(n)).await?;
-        }
-        one.all(REQUESTS, |n| pods.dry_run_create(n)).await
-    };
-    let with = with.await;
-    api.delete(&format!("{CONFIGURATIONS}/{}", pods.namespace()), &json!({})).await?;
-    let with = with?;
+    let client = ClientPool::connect(api, 1).await?;
+    let without_webhook = client.all(REQUESTS, |n| pods.dry_run_create(n)).await?;
 
-    let hook = Api::from_text(&kubeconfig(&url, ca.certificate(), &own), "of the webhook".as_ref())?;
+    api.post(CONFIGURATIONS, &configuration(pods.namespace(), &url, ca.certificate())).await?;
+    let with_webhook = async {
+        let start = Instant::now();
+        while first_review.get().is_none() {
+            anyhow::ensure!(start.elapsed() < Duration::from_secs(10), "the server does not call the webhook at {url}");
+            client.all(1, |n| pods.dry_run_create(n)).await?;
+        }
+        client.all(REQUESTS, |n| pods.dry_run_create(n)).await
+    };
+    let with_webhook = with_webhook.await;
+
+    api.delete(&format!("{CONFIGURATIONS}/{}", pods.namespace()), &json!({})).await?;
+    let with_webhook = with_webhook?;
+
+    let webhook_api = Api::from_text(&kubeconfig(&url, ca.certificate(), &cert_pair), "of the webhook".as_ref())?;
     let body = first_review.get().cloned().unwrap_or_default();
     let review = |_| Request { method: "POST", path: "/".into(), media: "application/json", body: body.clone() };
-    let alone = ClientPool::connect(&hook, 1).await?.all(REQUESTS, review).await?;
-    for (what, took) in
-        [("dry-run create, one client", without), ("the same with a webhook", with), ("the webhook alone", alone)]
-    {
-        table.once(what, format!("{:.3} ms each", took.as_secs_f64() * 1000.0 / REQUESTS as f64));
+    let webhook_only = ClientPool::connect(&webhook_api, 1).await?.all(REQUESTS, review).await?;
+
+    for (label, elapsed) in [
+        ("dry-run create, one client", without_webhook),
+        ("the same with a webhook", with_webhook),
+        ("the webhook alone", webhook_only),
+    ] {
+        table.once(label, format!("{:.3} ms each", elapsed.as_secs_f64() * 1000.0 / REQUESTS as f64));
     }
     Ok(())
 }
@@ -93,6 +99,7 @@ async fn allow(
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = skiff_json::from_slice(&body)?;
     first_review.get_or_init(|| body);
+
     let response = json!({"uid": review["request"]["uid"], "allowed": true});
     let reply = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
     Ok(http::Response::builder().header("content-type", "application/json").body(reply.to_string().into())?)

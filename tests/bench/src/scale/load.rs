@@ -55,35 +55,36 @@ pub fn sums<'a>(deployments: impl Iterator<Item = &'a Value>) -> DeploymentTotal
     sums
 }
 
-/// Sends one request per item over `lines` connections. `request` returns the method, path and body.
+/// Sends one request per item over `connections` parallel connections. `request` returns the method, path and body.
 pub async fn each<T: Send + Sync>(
     api: &Api,
-    lines: usize,
+    connections: usize,
     items: &[T],
     request: impl Fn(&T) -> (&'static str, String, Value) + Sync,
 ) -> anyhow::Result<()> {
-    let per_line = items.len().div_ceil(lines.max(1)).max(1);
+    let per_connection = items.len().div_ceil(connections.max(1)).max(1);
     let request = &request;
-    let work = items.chunks(per_line).map(|items| async move {
-        let mut line = api.open_connection().await?;
+    let workers = items.chunks(per_connection).map(|items| async move {
+        let mut connection = api.open_connection().await?;
         for item in items {
             let (method, path, body) = request(item);
-            let response = send(&mut line, method, &path, &body).await;
+            let response = send(&mut connection, method, &path, &body).await;
             response.with_context(|| format!("{method} {path}"))?;
         }
         anyhow::Ok(())
     });
-    futures_util::future::try_join_all(work).await.map(drop)
+
+    futures_util::future::try_join_all(workers).await.map(drop)
 }
 
-async fn send(line: &mut ApiConnection, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
+async fn send(connection: &mut ApiConnection, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
     let media = if method == "PATCH" { STRATEGIC } else { "application/json" };
-    Ok(line.call(method, path, media, body.to_string().into()).await?)
+    Ok(connection.call(method, path, media, body.to_string().into()).await?)
 }
 
 /// Sends a strategic merge patch on an open connection.
-pub async fn patch(line: &mut ApiConnection, path: &str, body: &Value) -> anyhow::Result<Value> {
-    send(line, "PATCH", path, body).await
+pub async fn patch(connection: &mut ApiConnection, path: &str, body: &Value) -> anyhow::Result<Value> {
+    send(connection, "PATCH", path, body).await
 }
 
 #[cfg(test)]
@@ -92,10 +93,11 @@ mod tests {
 
     #[test]
     fn deployments_share_the_pods() {
-        let check = |pods: usize, count: usize, most: usize, least: usize| {
+        let check = |pods: usize, count: usize, max: usize, min: usize| {
             let shares = shares(pods);
-            let got = (shares.iter().sum(), shares.len(), shares.iter().max().copied(), shares.iter().min().copied());
-            assert_eq!(got, (pods, count, Some(most), Some(least)), "{pods}");
+            let actual =
+                (shares.iter().sum(), shares.len(), shares.iter().max().copied(), shares.iter().min().copied());
+            assert_eq!(actual, (pods, count, Some(max), Some(min)), "{pods}");
         };
         check(1, 1, 1, 1);
         check(200, 1, 200, 200);
@@ -105,11 +107,11 @@ mod tests {
 
     #[test]
     fn statuses_add_up() {
-        let one = json!({"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "replicas": 3, "updatedReplicas": 2, "readyReplicas": 1}});
+        let observed = json!({"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "replicas": 3, "updatedReplicas": 2, "readyReplicas": 1}});
         let unobserved = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "replicas": 4}});
         let check =
             |deployments: &[&Value], expect: DeploymentTotals| assert_eq!(sums(deployments.iter().copied()), expect);
         check(&[], DeploymentTotals::default());
-        check(&[&one, &unobserved], DeploymentTotals { replicas: 7, updated: 2, ready: 1, unobserved: 1 });
+        check(&[&observed, &unobserved], DeploymentTotals { replicas: 7, updated: 2, ready: 1, unobserved: 1 });
     }
 }

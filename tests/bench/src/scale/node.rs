@@ -121,13 +121,13 @@ impl FakeNodeIdentity {
 pub async fn run_fake_node(
     identity: FakeNodeIdentity,
     trust: Trust,
-    common: Arc<FakeNodeContext>,
+    context: Arc<FakeNodeContext>,
     permit: OwnedSemaphorePermit,
 ) {
-    if let Err(e) = run(&identity, &trust, &common, permit).await {
+    if let Err(error) = run(&identity, &trust, &context, permit).await {
         // Print only the first loss.
-        if common.counts.lost.fetch_add(1, Ordering::Relaxed) == 0 {
-            outln!("    the fake node {} was lost: {e:#}", identity.name);
+        if context.counts.lost.fetch_add(1, Ordering::Relaxed) == 0 {
+            outln!("    the fake node {} was lost: {error:#}", identity.name);
         }
     }
 }
@@ -135,58 +135,63 @@ pub async fn run_fake_node(
 async fn run(
     identity: &FakeNodeIdentity,
     trust: &Trust,
-    common: &FakeNodeContext,
+    context: &FakeNodeContext,
     permit: OwnedSemaphorePermit,
 ) -> anyhow::Result<()> {
-    let own = ReloadableCert::new(identity.pair.clone())?;
-    let tls = skiff_identity::client_with(trust, Some(&own))?;
-    let channel = grpc::from_address(Some(identity.source()), &common.server, tls, grpc::SLOW_KEEPALIVE)?;
-    let stance = skiff_identity::trust_fingerprint(&trust.pem(), &identity.pair.certificate);
+    let cert = ReloadableCert::new(identity.pair.clone())?;
+    let tls = skiff_identity::client_with(trust, Some(&cert))?;
+    let channel = grpc::from_address(Some(identity.source()), &context.server, tls, grpc::SLOW_KEEPALIVE)?;
+
+    let fingerprint = skiff_identity::trust_fingerprint(&trust.pem(), &identity.pair.certificate);
     let applied = watch::Sender::new(0);
     tokio::select! {
-        ended = session(identity, common, channel.clone(), &applied, permit) => ended.context("its session"),
-        ended = beat(common, channel, stance, applied.subscribe()) => ended.context("its heartbeats"),
+        result = session(identity, context, channel.clone(), &applied, permit) => result.context("its session"),
+        result = beat(context, channel, fingerprint, applied.subscribe()) => result.context("its heartbeats"),
     }
 }
 
 async fn session(
     identity: &FakeNodeIdentity,
-    common: &FakeNodeContext,
+    context: &FakeNodeContext,
     channel: Channel,
     applied: &watch::Sender<u64>,
     permit: OwnedSemaphorePermit,
 ) -> anyhow::Result<()> {
     let mut permit = Some(permit);
-    let (send, outgoing) = mpsc::channel(64);
+    let (sender, outgoing) = mpsc::channel(64);
     let node_json = identity.object().to_string().into();
     let capabilities = skiff_proto::capabilities::of_agent();
     let register = pb::Register { node: identity.name.clone(), node_json, revision: 0, capabilities };
-    send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
+    sender.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
     let mut incoming = grpc::client(channel).session(ReceiverStream::new(outgoing)).await?.into_inner();
+
     let mut pods = FakePods::default();
-    let mut known = KnownNodes::new(common.nodes);
+    let mut known = KnownNodes::new(context.nodes);
     let mut decoder = Reassembler::default();
-    let mut again = tokio::time::interval(STATUS_EVERY);
-    again.reset();
+    let mut status_timer = tokio::time::interval(STATUS_EVERY);
+    status_timer.reset();
+
     loop {
         let message = tokio::select! {
             message = incoming.message() => message?.context("the server closed the session")?,
-            _ = again.tick() => {
+            _ = status_timer.tick() => {
                 let status = pb::NodeStatus { status_json: identity.status().to_string().into() };
-                send.send(pb::FromAgent { message: Some(Up::NodeStatus(status)) }).await?;
+                sender.send(pb::FromAgent { message: Some(Up::NodeStatus(status)) }).await?;
                 continue;
             }
         };
+
         match message.message {
             Some(Down::Welcome(welcome)) => pods = FakePods::new(&welcome.pod_cidr),
             Some(Down::Objects(part)) => {
                 let Some(update) = decoder.push(part)? else { continue };
                 drop(permit.take());
+
                 for node in update.objects.iter().filter(|object| object.resource == "nodes") {
-                    known.record(node, identity, &common.counts)?;
+                    known.record(node, identity, &context.counts)?;
                 }
-                for report in apply_update(&mut pods, &update, common)? {
-                    send.send(pb::FromAgent { message: Some(report) }).await?;
+                for report in apply_update(&mut pods, &update, context)? {
+                    sender.send(pb::FromAgent { message: Some(report) }).await?;
                 }
                 applied.send_replace(update.revision);
             }
@@ -208,7 +213,12 @@ impl KnownNodes {
         KnownNodes { received: vec![false; nodes], missing: nodes, was_suspected: false }
     }
 
-    fn record(&mut self, node: &pb::Object, own: &FakeNodeIdentity, counts: &FakeNodeCounters) -> anyhow::Result<()> {
+    fn record(
+        &mut self,
+        node: &pb::Object,
+        identity: &FakeNodeIdentity,
+        counts: &FakeNodeCounters,
+    ) -> anyhow::Result<()> {
         let number: usize = node.name.trim_start_matches('n').parse()?;
         let received = self.received.get_mut(number).context("the server sent an unknown node")?;
         if !std::mem::replace(received, true) {
@@ -219,7 +229,8 @@ impl KnownNodes {
         }
 
         // The condition stays, as False, after the node has returned.
-        if number == own.number as usize && !self.was_suspected && str::from_utf8(&node.json)?.contains(SUSPECTED) {
+        if number == identity.number as usize && !self.was_suspected && str::from_utf8(&node.json)?.contains(SUSPECTED)
+        {
             self.was_suspected = true;
             counts.suspected.fetch_add(1, Ordering::Relaxed);
         }
@@ -228,16 +239,18 @@ impl KnownNodes {
 }
 
 /// Applies an update and returns the reports to send.
-fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeContext) -> anyhow::Result<Vec<Up>> {
-    let counts = &common.counts;
-    let at = Instant::now();
+fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, context: &FakeNodeContext) -> anyhow::Result<Vec<Up>> {
+    let counts = &context.counts;
+    let received_at = Instant::now();
     let now = Timestamp::now();
     let mut reports = Vec::new();
+
     counts.bytes.fetch_add(update.objects.iter().map(|object| object.json.len() as u64).sum(), Ordering::Relaxed);
     for object in &update.objects {
         if object.resource == "endpointslices" {
             counts.slices.send_modify(|count| *count += 1);
         }
+
         let outcome = pods.apply(object, now).with_context(|| format!("reading the pod {}", object.name))?;
         if outcome.added {
             counts.pods.fetch_add(1, Ordering::Relaxed);
@@ -249,28 +262,30 @@ fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeCon
             counts.marked_lost.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(probe) = outcome.probe {
-            let _ = common.probes.send((probe, at));
+            let _ = context.probes.send((probe, received_at));
         }
         reports.extend(outcome.report);
     }
+
     Ok(reports)
 }
 
 async fn beat(
-    common: &FakeNodeContext,
+    context: &FakeNodeContext,
     channel: Channel,
     stance: String,
     mut applied: watch::Receiver<u64>,
 ) -> anyhow::Result<()> {
-    let (send, beats) = mpsc::channel(4);
+    let (sender, beats) = mpsc::channel(4);
     let mut sequence = 0;
-    let every_ms = AtomicU64::new(common.beat.as_millis() as u64);
-    let pump = async {
+    let every_ms = AtomicU64::new(context.beat.as_millis() as u64);
+
+    let send_beats = async {
         loop {
             sequence += 1;
             let applied_now = *applied.borrow_and_update();
             let beat = pb::Beat { sequence, applied: applied_now, stance: stance.clone(), ..Default::default() };
-            if send.send(beat).await.is_err() {
+            if sender.send(beat).await.is_err() {
                 return;
             }
 
@@ -279,19 +294,21 @@ async fn beat(
                 _ = applied.changed() => {}
                 () = tokio::time::sleep_until(due.into()) => {}
             }
-            common.counts.beat_late_ms.fetch_max(due.elapsed().as_millis() as u64, Ordering::Relaxed);
+            context.counts.beat_late_ms.fetch_max(due.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
     };
-    let listen = async {
+
+    let read_responses = async {
         let mut responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
         while let Some(response) = responses.message().await? {
             every_ms.store(response.every_ms.into(), Ordering::Relaxed);
         }
         Ok::<_, tonic::Status>(())
     };
+
     tokio::select! {
-        ended = listen => { ended?; }
-        () = pump => {}
+        result = read_responses => { result?; }
+        () = send_beats => {}
     }
     anyhow::bail!("the server closed the heartbeat stream")
 }

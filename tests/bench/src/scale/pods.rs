@@ -100,16 +100,19 @@ impl FakePods {
             outcome.removed = self.known.remove(&object.uid).is_some();
             return Ok(outcome);
         }
+
         let pod: Pod = skiff_json::from_slice(&object.json)?;
         let is_deleting = pod.metadata.deletion_timestamp.is_some();
-        let before = self.known.insert(object.uid.clone(), is_deleting);
-        outcome.added = before.is_none();
+        let was_deleting = self.known.insert(object.uid.clone(), is_deleting);
+        outcome.added = was_deleting.is_none();
         outcome.probe = pod.metadata.labels.get(PROBE).cloned();
-        outcome.marked_lost = pod.status.conditions.iter().any(|one| one.reason.as_deref() == Some(NODE_LOST));
+        outcome.marked_lost =
+            pod.status.conditions.iter().any(|condition| condition.reason.as_deref() == Some(NODE_LOST));
+
         let namespace = object.namespace.clone();
         let name = object.name.clone();
         let uid = object.uid.clone();
-        outcome.report = match (before, is_deleting) {
+        outcome.report = match (was_deleting, is_deleting) {
             (None | Some(false), true) => Some(Up::PodGone(pb::PodGone { namespace, name, uid })),
             (_, false) if outcome.added || outcome.marked_lost => {
                 let address = pod.status.address.or_else(|| self.address());
@@ -118,6 +121,7 @@ impl FakePods {
             }
             _ => None,
         };
+
         Ok(outcome)
     }
 
@@ -132,6 +136,7 @@ impl FakePods {
                 "restartCount": 0, "state": {"running": {"startedAt": now}}})
         });
         let containers: Vec<_> = containers.collect();
+
         json!({
             "phase": "Running", "podIP": address, "podIPs": [{"ip": address}], "startTime": now,
             "conditions": conditions, "containerStatuses": containers,
@@ -143,6 +148,7 @@ impl FakePods {
         let subnet = self.subnet.filter(|subnet| subnet.base().is_ipv4())?;
         let size = u32::try_from(subnet.size()).ok()?;
         let usable = size.checked_sub(3).filter(|n| *n > 0)?;
+
         let offset = self.given % usable + 2;
         self.given = self.given.wrapping_add(1);
         subnet.nth(offset.into()).map(|address| address.to_string())
@@ -168,7 +174,11 @@ mod tests {
                     None => String::new(),
                     Some(Up::PodStatus(status)) => {
                         let status: skiff_json::Value = skiff_json::from_slice(&status.status_json).unwrap();
-                        let ready = status["conditions"].as_array().unwrap().iter().any(|c| c["type"] == "Ready");
+                        let ready = status["conditions"]
+                            .as_array()
+                            .unwrap()
+                            .iter()
+                            .any(|condition| condition["type"] == "Ready");
                         assert!(ready && status["containerStatuses"][0]["name"] == "c", "{what}: {status}");
                         format!("runs at {}", status["podIP"].as_str().unwrap())
                     }
@@ -181,23 +191,27 @@ mod tests {
                     "{what}"
                 );
             };
+
         let spec = json!({"containers": [{"name": "c", "image": "i"}]});
         let live = json!({"metadata": {"name": "p"}, "spec": spec});
         let probed = json!({"metadata": {"name": "p", "labels": {PROBE: "7"}}, "spec": spec});
-        let is_deleting = json!({"metadata": {"name": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec});
+        let deleting = json!({"metadata": {"name": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec});
+
         check("something else", object("configmaps", "c", live.clone()), "", false, false, None);
         check("new", object("pods", "a", live.clone()), "runs at 10.42.1.2", true, false, None);
         check("the next", object("pods", "b", live.clone()), "runs at 10.42.1.3", true, false, None);
         check("repeated event", object("pods", "a", live), "", false, false, None);
+
         let status = json!({"podIP": "10.42.1.2", "conditions": [{"type": "Ready", "reason": NODE_LOST}]});
         let lost = json!({"metadata": {"name": "p"}, "spec": spec, "status": status});
         check("the node was silent", object("pods", "a", lost), "runs at 10.42.1.2", false, false, None);
+
         check("changed", object("pods", "a", probed), "", false, false, Some("7"));
-        check("is deleted", object("pods", "a", is_deleting.clone()), "gone", false, false, None);
-        check("still", object("pods", "a", is_deleting.clone()), "", false, false, None);
+        check("is deleted", object("pods", "a", deleting.clone()), "gone", false, false, None);
+        check("still", object("pods", "a", deleting.clone()), "", false, false, None);
         check("deleted", object("pods", "a", json!(null)), "", false, true, None);
         check("of which nothing was known", object("pods", "x", json!(null)), "", false, false, None);
-        check("new and deleted already", object("pods", "d", is_deleting), "gone", true, false, None);
+        check("new and deleted already", object("pods", "d", deleting), "gone", true, false, None);
     }
 
     #[test]
