@@ -207,7 +207,7 @@ async fn rejects_invalid_crd() -> anyhow::Result<()> {
         "an odd kind",
         "/spec/names/kind",
         json!("a ship"),
-        "spec.names.kind: Invalid value: \"a ship\": may have mixed case",
+        "spec.names.kind: Invalid value: \"a ship\": is not a valid name",
     )
     .await?;
 

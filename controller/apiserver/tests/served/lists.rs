@@ -9,10 +9,8 @@ use http_body_util::BodyExt as _;
 use skiff_apiserver::ApiLimits;
 use skiff_json::{Value, json};
 
-const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue \
-                       parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token \
-                       results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and \
-                       now may show up in the list.";
+const TOO_OLD: &str = "The list's revision is no longer kept. Start the list again, or continue with the token in \
+                       this response, whose pages also show the changes made since the first one.";
 
 fn names(list: &Value) -> Vec<&str> {
     list["items"].as_array().into_iter().flatten().filter_map(|item| item["metadata"]["name"].as_str()).collect()

@@ -301,7 +301,7 @@ mod tests {
             &["spec: Invalid value"],
         );
         check(attributes_class, json!({"driverName": "d", "parameters": {"iops": "1"}}), &[]);
-        check(attributes_class, json!({}), &["driverName: Required", "parameters: Required value: must contain"]);
+        check(attributes_class, json!({}), &["driverName: Required", "parameters: Required value: list one"]);
 
         let class = |iops: &str| json!({"driverName": "d", "parameters": {"iops": iops}});
         check_update(attributes_class_change, class("1"), class("2"), &["updates to parameters are forbidden."]);

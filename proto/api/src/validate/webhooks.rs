@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn validates_webhook_fields() {
         check("/name", json!("a.example.com"), &[]);
-        check("/name", json!("a"), &["webhooks[0].name: Invalid value: \"a\": should be a domain with at least three"]);
+        check("/name", json!("a"), &["webhooks[0].name: Invalid value: \"a\": needs a name with two dots"]);
         check("/sideEffects", json!("Some"), &["sideEffects: Unsupported value: \"Some\": supported values"]);
         check("/sideEffects", json!(null), &["sideEffects: Required value: must specify one of None, NoneOnDryRun"]);
         check("/failurePolicy", json!("fail"), &["failurePolicy: Unsupported value: \"fail\""]);
@@ -222,7 +222,7 @@ mod tests {
         check(path, json!(["pods/*", "pods/log"]), &["'pods/*' already covers pods/log"]);
         check(path, json!(["*/status", "pods/status"]), &["'*/status' already covers pods/status"]);
         check("/rules/0/operations", json!(["PATCH"]), &["operations[0]: Unsupported value: \"PATCH\""]);
-        check("/rules/0/apiVersions", json!(["*", "v1"]), &["must not specify other API versions"]);
+        check("/rules/0/apiVersions", json!(["*", "v1"]), &["covers all API versions"]);
     }
 
     #[test]
@@ -245,7 +245,7 @@ mod tests {
         path("//", &["part 0 of the path is empty"]);
         path("/a//b", &["part 1 of the path is empty"]);
         path("/A", &["segment[0]: a lowercase RFC 1123 subdomain"]);
-        path("é", &["must have a leading '/'", "segment[0]"]);
+        path("é", &["must have a leading '/'", "part 0"]);
         check("/clientConfig", json!({}), &["set either url or service"]);
     }
 }

@@ -183,7 +183,7 @@ mod tests {
         check(ipv6, None, "None", Ok("RequireDualStack IPv6 IPv4 None"));
         check(ipv4, None, "RequireDualStack", Err("not configured for dual-stack"));
         check(ipv4, None, "IPv6", Err("not configured on this cluster"));
-        check(both, None, "IPv4 IPv6", Err("multiple IP families"));
+        check(both, None, "IPv4 IPv6", Err("several IP families"));
         check(both, None, "PreferDualStack 10.43.0.5 10.43.0.6", Err("one IPv4 and one IPv6 address at most"));
 
         let single = "SingleStack IPv4 10.43.0.5";

@@ -306,7 +306,7 @@ mod tests {
         check(json!({"type": "string", "pattern": "("}), &[(".pattern", "the regular expression is invalid")]);
         check(
             json!({"type": "array", "uniqueItems": true, "items": {"type": "string"}}),
-            &[(".uniqueItems", "quadratic")],
+            &[(".uniqueItems", "is not supported")],
         );
 
         let keyed = |keys: Value| {
@@ -314,7 +314,7 @@ mod tests {
             "items": {"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}}}})
         };
         check(keyed(json!(["k"])), &[]);
-        check(keyed(json!([])), &[(".x-kubernetes-list-map-keys", "must not be empty")]);
+        check(keyed(json!([])), &[(".x-kubernetes-list-map-keys", "needs its keys")]);
         check(keyed(json!(["z"])), &[(".x-kubernetes-list-map-keys", "names of item properties")]);
 
         let list_schema =

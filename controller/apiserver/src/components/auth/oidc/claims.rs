@@ -386,7 +386,7 @@ mod tests {
         check(mail, json!({"email_verified": "true"}), Err("email not verified"));
 
         let required = json!({"claimValidationRules": [{"claim": "hd", "requiredValue": "example.com"}]});
-        check(required.clone(), plain.clone(), Err("required claim hd not present"));
+        check(required.clone(), plain.clone(), Err("lacks the required claim hd"));
         check(required.clone(), json!({"hd": "other"}), Err("does not match"));
         check(required, json!({"hd": "example.com"}), Ok(("a:ann", &["devs", "system:authenticated"])));
 

@@ -79,7 +79,7 @@ fn rules_are_typed_by_their_schema() {
     check("self.count", Some("the rule must return true or false"));
     check("self.count +", Some("compilation failed: "));
 
-    let message = r#"Invalid value: {"Rule":"self.count","Message":"","MessageExpression":"","Reason":null,"FieldPath":"","OptionalOldSelf":null}: cel"#;
+    let message = r#"Invalid value: {"Rule":"self.count","Message":"","MessageExpression":"","Reason":null,"FieldPath":"","OptionalOldSelf":null}: the rule"#;
     check("self.count", Some(message));
 }
 
@@ -111,7 +111,7 @@ fn validates_rule_fields() {
     check(json!({"rule": " "}), Some(("rule", "Required value: rule is not specified")));
     check(json!({"rule": "true ||\ntrue"}), Some(("message", "a rule of several lines needs a message")));
     check(json!({"rule": "true ||\ntrue", "message": "no"}), None);
-    check(json!({"rule": "true", "message": "a\nb"}), Some(("message", "must not contain line breaks")));
+    check(json!({"rule": "true", "message": "a\nb"}), Some(("message", "must be a single line")));
     check(json!({"rule": "true", "message": "  "}), Some(("message", "has only white space")));
     check(
         json!({"rule": "true", "reason": "Odd"}),
@@ -185,7 +185,7 @@ fn enforces_cost_budget() {
     let reported =
         super::tests::errors(&with_rule(json!({"rule": "true", "messageExpression": "'got ' + string(self.count)"})));
     assert_eq!(reported[0].0, format!("s{AT}.messageExpression"));
-    assert!(reported[0].1.starts_with("Forbidden: estimated messageExpression cost exceeds budget"), "{reported:?}");
+    assert!(reported[0].1.starts_with("Forbidden: estimated messageExpression cost is more than"), "{reported:?}");
 
     // Each rule is within its limit, but the total is not.
     let texts = vec![json!({"rule": "self.matches('^[a-z0-9]+([-a-z0-9]*[a-z0-9]+)?$')"}); 60];
