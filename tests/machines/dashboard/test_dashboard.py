@@ -14,7 +14,7 @@ from harness.browser import Dashboard, expect, read_link
 
 pytestmark = pytest.mark.long
 
-PAGES = ["map", "timeline", "workloads", "actions", "health", "volumes"]
+PAGES = ["map", "timeline", "workloads", "actions", "health", "volumes", "apps"]
 MARKUP = '"><img src=x onerror=alert(1) class=planted><script>alert(2)</script>{{7*7}}'
 ESCAPES = "\x1b[31mred\x1b]8;;http://example.com\x07link\x1b[2J\u202e"
 
