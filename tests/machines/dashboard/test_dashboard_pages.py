@@ -374,6 +374,8 @@ def test_pages_keep_their_state_while_disconnected_and_recover(cluster, dashboar
         expect(listing.get_by_role("main")).to_contain_text(re.compile("Reconnecting to the cluster.*talksReady"))
         dashboard.go("workloads")
         expect(main).to_contain_text("Cannot load workloads")
+        dashboard.go("apps")
+        expect(main).to_contain_text("Cannot load applications")
         dashboard.go("actions")
         page.get_by_label("YAML").fill("kind: Pod")
         expect(page.get_by_role("button", name="Review changes")).to_be_disabled()

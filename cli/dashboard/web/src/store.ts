@@ -133,6 +133,15 @@ export function useWatch<T extends KubeObject>(resource: string, namespace = "",
   return useCell(cache) as Remote<T[]>;
 }
 
+/**
+ * The error to show in place of several lists that a page merges. A page can do without a list that the user may not
+ * read, but one that is only unreachable may have objects.
+ */
+export function mergedError(lists: Remote<unknown>[]): ApiError | undefined {
+  const errors = lists.flatMap(({ error }) => error ?? []);
+  return errors.find(isTransient) ?? (errors.length === lists.length ? errors[0] : undefined);
+}
+
 /** Gets `path` every `periodMs` while the tab is visible, or until it responds if that is 0. Null gets nothing. */
 export function usePoll<T>(path: string | null, periodMs: number): Remote<T> {
   const [result, setResult] = useState<Remote<T> & { path?: string }>({});

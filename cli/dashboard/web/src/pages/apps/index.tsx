@@ -5,7 +5,7 @@ import { SEVERITY_TONES, useReport } from "../../health";
 import type { KubeObject, Tone } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
-import { type Remote, useWatch } from "../../store";
+import { mergedError, type Remote, useWatch } from "../../store";
 import { Badge, Card, Empty, Load, Message, PageHeader } from "../../ui";
 import { Overview } from "../map/overview";
 import { useVolumes, type VolumeView } from "../volumes/model";
@@ -39,7 +39,9 @@ function useParts(namespace: string): Remote<Part[]> {
     CronJob: useWatch<Workload>(RESOURCES.CronJob, namespace),
   });
   if (lists.some(([, { data, error }]) => !data && !error)) return {};
-  if (lists.every(([, { data }]) => !data)) return { error: lists[0][1].error };
+
+  const error = mergedError(lists.map(([, remote]) => remote));
+  if (error) return { error };
 
   const parts = lists.flatMap(([kind, { data = [] }]) => data.map((workload) => ({ kind: kind as Kind, workload })));
   return { data: parts.filter(({ workload }) => controllerOf(workload)?.kind !== "CronJob") };

@@ -4,7 +4,7 @@ import { plain } from "../../format";
 import { podState, type KubeObject, type Pod } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
-import { useWatch } from "../../store";
+import { mergedError, useWatch } from "../../store";
 import { Card, Empty, Load, PageHeader, Search } from "../../ui";
 import { WorkloadActions } from "../actions/workload";
 import { controllerOf, fields, isKind, link, RESOURCES, rollout, type Kind, type Workload } from "./model";
@@ -52,9 +52,9 @@ function List() {
     .filter(({ workload }) => !isKind(controllerOf(workload)?.kind ?? ""))
     .filter(({ kind, workload }) => matches(workload, kind, rollout(kind, workload).label));
   const failed = lists.filter(({ error }) => error);
-  const isLoaded =
-    workloads.length > 0 || (lists.every((one) => one.data ?? one.error) && failed.length < lists.length);
-  const remote = isLoaded ? { data: workloads } : { error: lists[0].error };
+  const error = mergedError(lists);
+  const isLoaded = workloads.length > 0 || (lists.every((one) => one.data ?? one.error) && !error);
+  const remote = isLoaded ? { data: workloads } : { error };
   const none = (what: string) =>
     filter ? (
       <Empty title={`No ${what} match the filter`} />
