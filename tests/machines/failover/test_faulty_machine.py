@@ -1,5 +1,7 @@
 """Other nodes stop relying on a machine that replicated storage has taken out. The tests set its mark themselves."""
 
+import json
+
 import pytest
 
 from harness.bench import Cluster, wait_until, web_pod, workload
@@ -19,13 +21,20 @@ def pull_on(cluster, node):
     return wait_until(f"{node} has the image", lambda: cluster.get(events)["items"])[0]["message"]
 
 
+def server_of_the_agents(cluster):
+    """Agents start with the first server of their list, whose order follows the servers' random IDs."""
+    known = json.loads((cluster["a1"].data_dir / "agent/servers.json").read_text())
+    return next(server for server in cluster.servers if f"{server.address}:6443" == known["servers"][0])
+
+
 def test_nodes_leave_the_server_and_the_layers_of_a_faulty_machine(bench):
     cluster = Cluster(bench, servers=3, agents=2)
-    pull_on(cluster, "s1")
+    faulty = server_of_the_agents(cluster)
+    pull_on(cluster, faulty.name)
 
-    mark(cluster, "s1")
-    turn = f"the machine of the server at {cluster['s1'].address}:6443 is faulty"
-    wait_until("the agents leave s1", lambda: all(turn in agent.log() for agent in cluster.agents))
+    mark(cluster, faulty.name)
+    turn = f"the machine of the server at {faulty.address}:6443 is faulty"
+    wait_until("the agents leave that server", lambda: all(turn in agent.log() for agent in cluster.agents))
 
     assert "other nodes" not in pull_on(cluster, "a1")
     assert "1 of 1 layer came from other nodes" in pull_on(cluster, "a2")
