@@ -179,7 +179,7 @@ struct NodeArgs {
     #[command(flatten, next_help_heading = "Node network")]
     network: NetworkArgs,
     #[command(flatten)]
-    ingress: IngressArgs,
+    ingress: IngressPortArgs,
     #[command(flatten, next_help_heading = "Images")]
     registries: PullArgs,
     #[command(flatten, next_help_heading = "Eviction and image garbage collection")]
@@ -211,7 +211,7 @@ impl NodeArgs {
 
 /// Ingress listener ports, which are open only while Ingresses exist.
 #[derive(clap::Args, Debug)]
-pub struct IngressArgs {
+pub struct IngressPortArgs {
     /// HTTP port for Ingresses, open only while any exist; 0 to disable
     #[arg(long, default_value_t = 80)]
     ingress_http_port: u16,
@@ -220,7 +220,7 @@ pub struct IngressArgs {
     ingress_https_port: u16,
 }
 
-impl IngressArgs {
+impl IngressPortArgs {
     fn ports(&self) -> Ports {
         let non_zero = |port: u16| Some(port).filter(|port| *port != 0);
         Ports { http: non_zero(self.ingress_http_port), https: non_zero(self.ingress_https_port) }
