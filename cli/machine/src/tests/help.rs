@@ -3,6 +3,7 @@
 use crate::cli::command;
 use clap::Command;
 use skiff_cluster::help::*;
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 /// Every visible command with its path, parents first.
@@ -36,6 +37,47 @@ fn every_command_is_under_exactly_one_heading() {
     shown.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, shown, "update GROUPS");
+}
+
+/// The names that a command has twice, among its arguments and groups or among its flags.
+fn repeated_names(command: &Command) -> Vec<String> {
+    let mut names: Vec<_> = command.get_groups().map(|group| group.get_id().to_string()).collect();
+    for argument in command.get_arguments() {
+        let longs = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
+        let shorts = argument.get_short().into_iter().chain(argument.get_all_short_aliases().unwrap_or_default());
+
+        names.push(argument.get_id().to_string());
+        names.extend(longs.map(|long| format!("--{long}")));
+        names.extend(shorts.map(|short| format!("-{short}")));
+    }
+
+    let mut seen = HashSet::new();
+    names.into_iter().filter(|name| !seen.insert(name.clone())).collect()
+}
+
+/// clap checks this only with debug assertions, which no profile has.
+#[test]
+fn no_command_has_a_name_twice() {
+    let mut root = command();
+    root.build();
+
+    let mut repeated = Vec::new();
+    let mut pending = vec![&root];
+    while let Some(command) = pending.pop() {
+        let path = command.get_bin_name().unwrap_or(command.get_name());
+        repeated.extend(repeated_names(command).iter().map(|name| format!("{path}: {name}")));
+        pending.extend(command.get_subcommands());
+    }
+
+    assert!(repeated.is_empty(), "{repeated:#?}");
+}
+
+#[test]
+fn compose_up_prints_the_version_only_for_the_long_flag() {
+    let parse = |flag| command().try_get_matches_from(["skiff", "compose", "up", flag]);
+
+    assert_eq!(parse("--version").unwrap_err().kind(), clap::error::ErrorKind::DisplayVersion);
+    parse("-V").unwrap();
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 /// Create or update the project's services, and wait until they are ready
 #[derive(clap::Args, Debug)]
+#[command(disable_version_flag = true, arg = long_version_flag())]
 pub struct UpArgs {
     #[command(flatten)]
     convert: ConvertArgs,
@@ -27,6 +28,11 @@ pub struct UpArgs {
     changes: ChangeArgs,
     #[command(flatten)]
     attach: AttachArgs,
+}
+
+/// `--version` without `-V`, which stands for `--renew-anon-volumes` here, as in Docker Compose.
+fn long_version_flag() -> clap::Arg {
+    clap::Arg::new("version").long("version").action(clap::ArgAction::Version).help("Print version")
 }
 
 #[derive(clap::Args, Debug)]
