@@ -105,9 +105,8 @@ def test_a_mapped_volume_expands(cluster, vm, log):
 
 def test_a_paused_kernel_cannot_write_after_its_volume_moved(cluster, database, vm, log):
     """The guest's clock stops too, so its lease looks valid when it wakes. Only the blocklist stops the write."""
-    address = database.pod()["status"]["podIP"]
-    cluster.bench.run("ip", "route", "replace", address, "via", ADDRESS)
-    idle = Connection(cluster.bench.pid, address, 5432, timeout=90)
+    # The guest's own node port, because the other nodes stop forwarding to it once it is silent.
+    idle = Connection(cluster.bench.pid, ADDRESS, database.port, timeout=90)
 
     # The agent must not learn of the move before PostgreSQL has tried to commit.
     vm.sh("systemctl kill --kill-whom=main --signal=STOP skiff-agent")
