@@ -12,7 +12,6 @@ mod usage;
 pub use usage::{Sample, workload_name};
 
 use crate::context::Agent;
-use anyhow::Context as _;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
@@ -81,8 +80,10 @@ impl History {
             let minute = self.with_traffic(minute, Reading::Take).await;
 
             let written = spawn_blocking(move || writer.append(minute)).await?;
-            let written = written.with_context(|| format!("writing to {}", self.dir.display()));
-            tasks::report(written.map_err(|error| format!("{error:#}")));
+            // A failed write leaves a gap and is not repeated, so no success would end the failure for a minute.
+            if let Err(error) = written {
+                tasks::report_item_error(&format_args!("writing to {}: {error}", self.dir.display()));
+            }
         }
     }
 

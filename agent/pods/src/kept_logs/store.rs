@@ -24,6 +24,7 @@ const POD_FILE: &str = "pod.json";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The least time between two checks of the size limit.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What selects and authorizes a pod's logs after its object is gone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -251,12 +252,13 @@ pub async fn run(kept: KeptLogs) -> TaskResult {
         let expired_before = SystemTime::now().checked_sub(kept.retention).filter(|_| is_clock_settled);
         let store = kept.clone();
         let swept = tokio::task::spawn_blocking(move || store.sweep(expired_before)).await?;
-        tasks::report(swept.with_context(|| format!("deleting old logs in {}", kept.dir.display())));
+        let swept = swept.with_context(|| format!("deleting old logs in {}", kept.dir.display()));
+        let pause = tasks::report(swept).map_or(RETRY_INTERVAL, |()| interval);
 
         tokio::time::sleep(SWEEP_PAUSE).await;
         tokio::select! {
             () = kept.has_grown.notified() => {}
-            () = tokio::time::sleep(interval) => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 }
@@ -264,6 +266,7 @@ pub async fn run(kept: KeptLogs) -> TaskResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_base::reports::TaskState;
     use skiff_json::json;
 
     #[test]
@@ -294,5 +297,22 @@ mod tests {
 
         kept.sweep(Some(SystemTime::now() + Duration::from_secs(1))).unwrap();
         assert_eq!(entries(&kept.dir).unwrap(), [""; 0].map(PathBuf::from));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_task_recovers_soon_after_its_disk() {
+        let temp = skiff_test_support::temp_dir("kept-logs-retry");
+        let dir = temp.path().join("kept");
+        std::os::unix::fs::symlink(&dir, &dir).unwrap();
+
+        let group = tasks::Tasks::new(KeptLogs::new(dir.clone(), Duration::from_secs(3600), 2600));
+        group.spawn("sweep-logs", run);
+        let state = || tasks::statuses().into_iter().find(|task| task.name == "sweep-logs").unwrap().state;
+        tokio::time::sleep(Duration::from_secs(61)).await;
+        assert_eq!(state(), TaskState::Failing);
+
+        fs::remove_file(&dir).unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(state(), TaskState::Running);
     }
 }

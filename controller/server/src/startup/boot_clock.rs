@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const RECORD_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const DOWNTIME_MAX: SignedDuration = SignedDuration::from_mins(45);
 const SET_BACK_MAX: SignedDuration = SignedDuration::from_mins(1);
 const DOUBT_MAX: Duration = Duration::from_secs(120);
@@ -76,10 +77,11 @@ async fn record_forever(path: PathBuf, mut steps: ClockSteps) -> TaskResult {
             })
             .await?
         };
-        tasks::report(record.await.with_context(|| format!("cannot record the time in {}", path.display())));
+        let recorded = record.await.with_context(|| format!("cannot record the time in {}", path.display()));
+        let pause = tasks::report(recorded).map_or(RETRY_INTERVAL, |()| RECORD_INTERVAL);
 
         tokio::select! {
-            () = tokio::time::sleep(RECORD_INTERVAL) => {}
+            () = tokio::time::sleep(pause) => {}
             _ = steps.stepped() => {}
         }
     }
@@ -88,6 +90,7 @@ async fn record_forever(path: PathBuf, mut steps: ClockSteps) -> TaskResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_base::reports::TaskState;
 
     #[test]
     fn a_reboot_is_plausible_and_another_time_zone_or_day_is_not() {
@@ -95,5 +98,23 @@ mod tests {
         for (minutes, expect) in [(0, true), (-1, true), (20, true), (60, false), (-50, false), (4320, false)] {
             assert_eq!(is_plausible(last_ran, last_ran + SignedDuration::from_mins(minutes)), expect, "{minutes}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_task_recovers_soon_after_its_disk() {
+        let temp = skiff_test_support::temp_dir("boot-clock");
+        let path = temp.path().join("last-ran");
+        std::fs::create_dir(&path).unwrap();
+
+        let group = tasks::Tasks::new(BootClock { path: path.clone(), doubt: None });
+        group.spawn("record-time", run);
+        let state = || tasks::statuses().into_iter().find(|task| task.name == "record-time").unwrap().state;
+        tokio::time::sleep(Duration::from_secs(61)).await;
+        assert_eq!(state(), TaskState::Failing);
+
+        std::fs::remove_dir(&path).unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(state(), TaskState::Running);
+        assert!(path.is_file());
     }
 }
