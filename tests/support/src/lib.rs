@@ -1,5 +1,5 @@
-//! What the tests of all crates share: waiting for a state, prerequisites, comparisons with recordings, seeded random
-//! numbers, ports and temporary directories.
+//! What the tests of all crates share: waiting for a state, counting polls, prerequisites, comparisons with recordings,
+//! seeded random numbers, ports and temporary directories.
 //!
 //! This crate depends on no other crate of the workspace, so every layer can use it as a dev-dependency.
 
@@ -7,6 +7,7 @@
 
 mod clock;
 mod differences;
+mod polls;
 mod ports;
 mod prerequisites;
 mod random;
@@ -14,6 +15,7 @@ mod wait;
 
 pub use clock::with_stopped_clock;
 pub use differences::Comparison;
+pub use polls::{Polled, assert_rests, count_polls};
 pub use ports::reserve_port;
 pub use prerequisites::{require_dir, require_program, require_root, require_variable};
 pub use random::Random;
