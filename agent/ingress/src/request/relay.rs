@@ -215,6 +215,11 @@ impl Exchange<'_> {
 
 impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> Client<S> {
     fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        // A task waits for an earlier and then a later deadline in each poll. Setting the timer back to the one that
+        // has passed would wake the task at once, forever.
+        if deadline <= Instant::now() {
+            return Poll::Ready(());
+        }
         if deadline < self.timer.deadline() {
             self.timer.as_mut().reset(deadline);
         }
