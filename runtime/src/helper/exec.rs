@@ -2,22 +2,17 @@
 
 use super::channel::{channel, fork_into};
 use super::container::Container;
-use super::init;
 use super::user_namespace::UserNamespace;
+use super::{init, supervisor};
 use crate::spec::{ExecSpec, PodSpec};
 use crate::sys;
-use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Maximum number of scans of a session for newly forked processes.
-const KILL_ROUNDS_MAX: usize = 16;
-
 /// One exec process.
 pub struct Exec {
+    /// That of its [`supervisor`].
     pub pid: i32,
-    /// The container that it runs in.
-    pub container: String,
     pub connection: u64,
     pub channel: Option<OwnedFd>,
     pub master: Option<OwnedFd>,
@@ -46,7 +41,8 @@ impl Exec {
             }
 
             let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
-            let error = match init::join(request, container.state.pid).and_then(enter) {
+            let fork = |()| supervisor::fork_program(&child_end).map_err(|error| format!("start a process: {error}"));
+            let error = match init::join(request, container.state.pid).and_then(enter).and_then(fork) {
                 Ok(()) => {
                     let Err(error) =
                         init::become_program(&request.spec, &program, &pod.hostname, None, stdio, &child_end);
@@ -58,45 +54,12 @@ impl Exec {
         }
 
         sys::set_nonblocking(parent_end.as_raw_fd())?;
-        Ok(Exec {
-            pid,
-            container: spec.container.clone(),
-            connection,
-            channel: Some(parent_end),
-            master: None,
-            replied: false,
-        })
+        Ok(Exec { pid, connection, channel: Some(parent_end), master: None, replied: false })
     }
 
-    /// Kills the program and every process in its session. Daemons that started a new session survive.
-    pub fn kill(&self, container: Option<&Container>) {
+    /// Has the supervisor kill the program and its children.
+    pub fn kill(&self) {
         // SAFETY: this is our child and is not reaped yet, so the PID has not been reused.
-        unsafe { libc::kill(self.pid, libc::SIGKILL) };
-        let Some(container) = container else { return };
-        // A process may fork between the scan and the kill; the next round finds its child.
-        for _ in 0..KILL_ROUNDS_MAX {
-            let pids = container.request.cgroup.pids().into_iter();
-            let members: Vec<i32> = pids.filter(|pid| *pid != self.pid && session_of(*pid) == Some(self.pid)).collect();
-            if members.is_empty() {
-                return;
-            }
-            for pid in members {
-                // SAFETY: kill takes no pointers; the process was in the container's group and this session a moment
-                // ago.
-                unsafe { libc::kill(pid, libc::SIGKILL) };
-            }
-        }
+        unsafe { libc::kill(self.pid, supervisor::KILL_REQUEST as i32) };
     }
-}
-
-/// The session of a live process (proc(5), sixth field of `stat`, counted from the end of the name, which may contain
-/// anything).
-fn session_of(pid: i32) -> Option<i32> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
-    let has_exited = matches!(fields.next()?, "Z" | "X");
-    if has_exited {
-        return None;
-    }
-    fields.nth(2)?.parse().ok()
 }

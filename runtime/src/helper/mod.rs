@@ -22,6 +22,7 @@ mod seccomp;
 mod server;
 mod spawner;
 mod sub_path;
+mod supervisor;
 mod user_namespace;
 mod watchdog;
 

@@ -269,7 +269,7 @@ impl Server {
 
         if is_closed {
             for exec in self.execs.values().filter(|exec| exec.connection == id) {
-                exec.kill(self.containers.iter().find(|container| container.state.id == exec.container));
+                exec.kill();
             }
         }
         if is_abandoned && self.stopping.is_none() {

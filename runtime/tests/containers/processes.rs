@@ -2,11 +2,15 @@
 
 use super::fixture::{Test, ensure_that, equal, with_fixture};
 use libtest_mimic::Failed;
-use skiff_runtime::{PodSpec, Resources, Rlimit};
+use skiff_runtime::{ExecSpec, PodSpec, Resources, Rlimit};
 
 pub const TESTS: &[Test] = &[
     ("processes::exec_and_kill_reach_nested_cgroups", exec_and_kill_reach_nested_cgroups),
     ("processes::exec_has_the_containers_limits", exec_has_the_containers_limits),
+    (
+        "processes::an_abandoned_exec_leaves_the_first_process_no_child",
+        an_abandoned_exec_leaves_the_first_process_no_child,
+    ),
     ("processes::an_oom_kill_spares_other_containers", an_oom_kill_spares_other_containers),
     ("processes::death_by_a_real_time_signal_is_reported", death_by_a_real_time_signal_is_reported),
     ("processes::the_terminal_is_the_console", the_terminal_is_the_console),
@@ -44,6 +48,37 @@ fn exec_has_the_containers_limits() -> Result<(), Failed> {
         pod.start_container(spec).await?;
 
         equal(fixture.exec(&pod, "c", "cat /proc/self/oom_score_adj; ulimit -n").await?.1.as_str(), "900\n99\n")?;
+        Ok(pod.delete().await?)
+    })
+}
+
+/// The first process reaps nothing, so each process that it adopted would stay in `/proc`.
+fn an_abandoned_exec_leaves_the_first_process_no_child() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
+        let pod = fixture.pod("orphans").await?;
+        let mut spec = fixture.container("c", "exec sleep 1000");
+        spec.security.user = "web".into();
+        pod.start_container(spec).await?;
+        let processes = async || Ok::<_, Failed>(fixture.exec(&pod, "c", "cat /proc/[0-9]*/comm; true").await?.1);
+
+        for (script, tty, sleeper_count) in [
+            ("sleep 1000; touch /tmp/continued", false, 1),
+            ("(sleep 1000 &); sleep 1000 | sh -c 'sleep 1000; true'", false, 3),
+            // With job control, each job has its own process group.
+            ("set -m; sleep 1000 & sleep 1000; true", true, 2),
+        ] {
+            let args = ["sh", "-c", script].map(str::to_owned).to_vec();
+            let session = pod.exec(ExecSpec { container: "c".into(), args, tty, ..ExecSpec::default() }, tty).await?;
+            while processes().await?.matches("sleep").count() <= sleeper_count {}
+
+            drop(session);
+            // The command that lists the processes has a supervisor too.
+            while processes().await?.matches("skiff-exec").count() > 1 {}
+            equal((script, processes().await?.as_str()), (script, "sleep\nskiff-exec\nsh\n"))?;
+        }
+
+        equal(fixture.exec(&pod, "c", "test -e /tmp/continued").await?.0, 1)?;
+        equal(fixture.exec(&pod, "c", "kill -9 $$").await?.0, 137)?;
         Ok(pod.delete().await?)
     })
 }
