@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from harness import bench as machines
-from harness import tools, usage
+from harness import rest, tools, usage
 
 LONG_TIMEOUT_SECONDS = 1500
 
@@ -50,6 +50,17 @@ def pytest_collection_modifyitems(config, items):
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
     machines.use_long_failure_timeouts(not item.get_closest_marker("alone"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    """Fails a test that has passed if Skiff does not rest afterwards, while the test's connections are still open."""
+    try:
+        result = yield
+        rest.check(_benches)
+        return result
+    finally:
+        machines.close_kept_connections()
 
 
 @pytest.hookimpl(wrapper=True)

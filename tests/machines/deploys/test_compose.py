@@ -1,6 +1,5 @@
 """`skiff compose` on a cluster: a project of small services, and WordPress with MariaDB."""
 
-import contextlib
 import http.client
 import json
 import os
@@ -9,7 +8,7 @@ import shutil
 
 import pytest
 
-from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, ROOT, Cluster, http_get, network_of, wait_until
+from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, ROOT, Cluster, http_get, kept_open, network_of, wait_until
 from manual.test_docs import wordpress_build_cache
 
 SHOP = """\
@@ -150,7 +149,7 @@ def test_a_project_is_built_started_in_order_updated_and_removed(bench):
 
 
 def request(address, path, form=None):
-    with contextlib.closing(http.client.HTTPConnection(*address, timeout=30)) as connection:
+    with kept_open(http.client.HTTPConnection(*address, timeout=30)) as connection:
         headers = {"Host": "blog.example", "Content-Type": "application/x-www-form-urlencoded"}
         connection.request("POST" if form else "GET", path, form, headers)
         return connection.getresponse().read().decode()

@@ -5,6 +5,7 @@ power cut.
 """
 
 import base64
+import collections
 import contextlib
 import ctypes
 import fcntl
@@ -52,6 +53,8 @@ ENVIRONMENT = {
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _CLONE_NEWNET = 0x40000000
+_KEPT_CONNECTIONS_MAX = 64
+_kept_connections = collections.deque()
 
 
 def use_long_failure_timeouts(are_long):
@@ -118,9 +121,29 @@ def network_of(pid):
             enter(own)
 
 
+@contextlib.contextmanager
+def kept_open(connection):
+    """Like a browser, leaves an HTTP connection open after a block that succeeds. The latest stay until the test ends."""
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(connection.close)
+        yield connection
+        on_error.pop_all()
+
+    if connection.sock:
+        _kept_connections.append(connection)
+        close_kept_connections(spare=_KEPT_CONNECTIONS_MAX)
+
+
+def close_kept_connections(spare=0):
+    # Another thread may take the last one.
+    with contextlib.suppress(IndexError):
+        while len(_kept_connections) > spare:
+            _kept_connections.popleft().close()
+
+
 def http_get(address, port=80, host=None, timeout=3):
     """The body of a 200 response. Call it inside `network_of`."""
-    with contextlib.closing(http.client.HTTPConnection(address, port, timeout=timeout)) as connection:
+    with kept_open(http.client.HTTPConnection(address, port, timeout=timeout)) as connection:
         connection.request("GET", "/", headers={"Host": host or address})
         response = connection.getresponse()
         if response.status != 200:
@@ -524,7 +547,7 @@ class Cluster:
         connection = http.client.HTTPSConnection(
             (server or self.servers[0]).outer_address(), 6443, context=self._tls, timeout=10
         )
-        with network_of(self.bench.pid), contextlib.closing(connection):
+        with network_of(self.bench.pid), kept_open(connection):
             connection.request(method, path, **content)
             connection.sock.settimeout(PATIENT_SECONDS)
             response = connection.getresponse()

@@ -5,7 +5,7 @@ import http.client
 import itertools
 import json
 
-from harness.bench import IMAGE, Traffic, is_ready, network_of, wait_until
+from harness.bench import IMAGE, Traffic, is_ready, kept_open, network_of, wait_until
 
 # The proxy holds a request for 30 s.
 TIMEOUT_SECONDS = 40
@@ -92,7 +92,7 @@ class Writer(Traffic):
 
     def _send(self, method, path):
         connection = http.client.HTTPConnection(self.cluster["s1"].address, timeout=TIMEOUT_SECONDS)
-        with contextlib.closing(connection):
+        with kept_open(connection):
             connection.request(method, path, headers={"Host": self.host})
             response = connection.getresponse()
             body = response.read().decode()

@@ -3,14 +3,13 @@
 The cluster has two rented machines, whose provider can read nothing that passes between them.
 """
 
-import contextlib
 import http.client
 import itertools
 import json
 import shutil
 
 from harness import host_images, postgres
-from harness.bench import BINARY, PATIENT_SECONDS, ROOT, Cluster, Traffic, http_get, network_of, wait_until
+from harness.bench import BINARY, PATIENT_SECONDS, ROOT, Cluster, Traffic, http_get, kept_open, network_of, wait_until
 from harness.rented import Capture, Provider
 from harness.workstation import CreatedCluster, Laptop
 
@@ -45,7 +44,7 @@ class Shop:
 
     def request(self, path="/", body=None):
         connection = http.client.HTTPConnection(self.server.address, timeout=PATIENT_SECONDS)
-        with network_of(self.bench.pid), contextlib.closing(connection):
+        with network_of(self.bench.pid), kept_open(connection):
             connection.request("POST" if body else "GET", path, body, {"Host": "shop.example.com"})
             response = connection.getresponse()
             if response.status != 200:

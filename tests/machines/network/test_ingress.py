@@ -1,7 +1,6 @@
 """Ingresses as charts write them: ingress-nginx's annotations on a real cluster, and Traefik as the controller."""
 
 import base64
-import contextlib
 import http.client
 import io
 import json
@@ -11,7 +10,18 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import BINARY, Cluster, network_of, run, service, wait_until, web_pod, workload, write_image
+from harness.bench import (
+    BINARY,
+    Cluster,
+    kept_open,
+    network_of,
+    run,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+    write_image,
+)
 from harness.tools import require_variable
 
 pytestmark = pytest.mark.long
@@ -59,10 +69,12 @@ def expect(machine, url, status, password=None):
             )
         else:
             connection = http.client.HTTPConnection(machine.address, timeout=10)
-        with network_of(machine.bench.pid), contextlib.closing(connection):
+        with network_of(machine.bench.pid), kept_open(connection):
             connection.request("GET", f"/{path}", headers=headers)
-            if (found := connection.getresponse().status) != status:
-                raise OSError(f"HTTP {found}")
+            response = connection.getresponse()
+            response.read()
+            if response.status != status:
+                raise OSError(f"HTTP {response.status}")
         return True
 
     wait_until(f"{machine.name} responds to {url} with {status}", responds)
