@@ -185,6 +185,31 @@ fn nodes_delete_trees_without_recursion() {
     assert_no_faults(faults.map(|file| format!("{}: use skiff_tree::remove_dir_all", file.path)).collect());
 }
 
+/// A poll function that wakes itself returns correct results, so only a count of its polls shows that it spins.
+#[test]
+fn files_with_a_poll_function_count_its_polls() {
+    let tree = Tree::read();
+    let tests = tree.test_files();
+    let is_product = |path: &String| path.contains("src/") && !path.starts_with("tests/") && !tests.contains(path);
+    // TEMPORARY: the proxy's tests are being written.
+    let is_exempt = |path: &str| path.starts_with("agent/ingress/");
+    let has_any = |code: &str, words: [&str; 2]| words.iter().any(|word| source::words(code, word).next().is_some());
+
+    let mut faults = Vec::new();
+    for file in tree.files.values().filter(|file| is_product(&file.path) && !is_exempt(&file.path)) {
+        // Long tests are in a file of their own.
+        let tests_path = format!("{}/tests.rs", file.path.trim_end_matches("/mod.rs").trim_end_matches(".rs"));
+        let mut tested_in = [file].into_iter().chain(tree.files.get(&tests_path));
+
+        if has_any(&source::without_tests(&file.code), ["Poll", "poll_fn"])
+            && !tested_in.any(|file| has_any(&file.code, ["count_polls", "assert_rests"]))
+        {
+            faults.push(format!("{}: test its poll functions with `count_polls` or `assert_rests`", file.path));
+        }
+    }
+    assert_no_faults(faults);
+}
+
 #[test]
 fn comments_fit_in_120_columns() {
     let is_too_wide = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;

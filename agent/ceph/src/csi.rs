@@ -5,6 +5,7 @@ use crate::decide::space::{NoSpace, rounded};
 use crate::images::Content;
 use crate::node::NodeStorage;
 use crate::paths::PLUGIN;
+use futures_util::{Stream, TryFutureExt as _};
 use skiff_csi::csi::controller_server::{Controller, ControllerServer};
 use skiff_csi::csi::identity_server::{Identity, IdentityServer};
 use skiff_csi::csi::node_server::{Node, NodeServer};
@@ -13,6 +14,7 @@ use skiff_daemon::tasks::{self, TaskResult};
 use skiff_storage::spec::Phase;
 use skiff_types::replicated::{ATTACHMENT_REVISION, DRIVER};
 use skiff_types::volume_moves::MovedVolume;
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -31,6 +33,7 @@ const UNIT_BYTES: i32 = 1;
 const UNIT_INODES: i32 = 2;
 
 const BRIDGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -51,9 +54,7 @@ pub async fn serve(storage: Arc<NodeStorage>) -> TaskResult {
         let handle = std::fs::File::open(&dir)?;
         skiff_runtime::durable::remove(&dir.join("csi.sock"))?;
         let listener = tokio::net::UnixListener::bind(format!("/proc/self/fd/{}/csi.sock", handle.as_raw_fd()))?;
-        let incoming = futures_util::stream::poll_fn(move |context| {
-            listener.poll_accept(context).map_ok(|(stream, _)| stream).map(Some)
-        });
+        let incoming = connections(|| listener.accept().map_ok(|(stream, _)| stream));
 
         let driver = Driver(storage.clone());
         let server = tonic::transport::Server::builder()
@@ -69,6 +70,21 @@ pub async fn serve(storage: Arc<NodeStorage>) -> TaskResult {
         }
         skiff_runtime::durable::remove(&dir.join("csi.sock"))?;
     }
+}
+
+/// tonic accepts again at once after an error, which would spin for as long as the agent is out of descriptors.
+fn connections<S, F>(accept: impl Fn() -> F) -> impl Stream<Item = io::Result<S>>
+where
+    F: Future<Output = io::Result<S>>,
+{
+    futures_util::stream::unfold(accept, |accept| async {
+        let accepted = accept().await;
+        if let Err(error) = &accepted {
+            tasks::report_item_error(&format!("accepting a connection: {error}"));
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+        }
+        Some((accepted, accept))
+    })
 }
 
 #[derive(Clone)]
@@ -277,5 +293,20 @@ impl Node for Driver {
 
     async fn node_unstage_volume(&self, _: Request<csi::NodeUnstageVolumeRequest>) -> Reply<Nothing> {
         not_offered()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::StreamExt as _;
+    use skiff_test_support::count_polls;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lasting_accept_error_is_retried_after_a_pause() {
+        let failing = connections(|| std::future::ready(Err::<(), _>(io::Error::other("too many open files"))));
+        let polled = count_polls(10 * ACCEPT_RETRY_DELAY, failing.take(1000).count()).await;
+
+        assert_eq!((polled.polls, polled.output), (10, None));
     }
 }

@@ -7,8 +7,8 @@ use crate::peers;
 use crate::session::{self, Sessions};
 use crate::traffic::{Cursor, Traffic};
 use crate::usage::UsageReports;
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::fleet_server::Fleet;
@@ -204,7 +204,7 @@ impl Fleet for FleetService {
             .await?
             .ok_or_else(|| Status::invalid_argument("the stream closed before its first frame"))?;
 
-        let (mut outgoing, incoming) = self
+        let (outgoing, incoming) = self
             .calls
             .opened(&node, &first_frame.id)
             .ok_or_else(|| Status::not_found("no pending call with this ID"))?;
@@ -225,7 +225,7 @@ impl Fleet for FleetService {
             tokio::select! { () = copy => {}, () = caller.closed() => {} }
         });
 
-        let responses = async_stream(move |cx| outgoing.poll_recv(cx).map(|frame| frame.map(Ok)));
+        let responses = ReceiverStream::new(outgoing).map(Ok);
         Ok(Response::new(Box::pin(responses)))
     }
 
@@ -233,8 +233,8 @@ impl Fleet for FleetService {
         if request.extensions().get::<Trusted>().is_none() {
             node_of(&request)?;
         }
-        let mut chunks = self.sessions.api.image(request.into_inner()).await?;
-        let responses = async_stream(move |cx| chunks.poll_recv(cx).map(|chunk| chunk.map(Ok)));
+        let chunks = self.sessions.api.image(request.into_inner()).await?;
+        let responses = ReceiverStream::new(chunks).map(Ok);
         Ok(Response::new(Box::pin(responses)))
     }
 
@@ -359,11 +359,4 @@ async fn renew(
             return;
         }
     }
-}
-
-/// A stream from a poll function.
-fn async_stream<T>(
-    poll: impl FnMut(&mut std::task::Context<'_>) -> std::task::Poll<Option<T>> + Send,
-) -> impl Stream<Item = T> + Send {
-    futures_util::stream::poll_fn(poll)
 }

@@ -142,6 +142,8 @@ impl<S: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Limited<S, G> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_test_support::assert_rests;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[test]
     fn limits_each_source_and_the_total() {
@@ -160,5 +162,16 @@ mod tests {
 
         drop((second, third));
         assert_eq!((limiter.in_use(), limiter.counts.lock().by_source.len()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_limited_stream_rests_while_the_peer_neither_sends_nor_reads() {
+        let (stream, mut peer) = tokio::io::duplex(8);
+        let mut stream = Limited::new(stream, ());
+        peer.write_all(b"PRI").await.unwrap();
+
+        assert_rests(stream.read_exact(&mut [0; 64])).await;
+        assert_rests(stream.write_all(&[0; 64])).await;
+        assert_rests(stream.write_vectored(&[io::IoSlice::new(&[0])])).await;
     }
 }

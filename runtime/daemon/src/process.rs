@@ -31,15 +31,18 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
 pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = runtime(threads)?;
 
-    // The calling thread is not a worker, so `on_thread_park` does not cover it.
-    let mut work = Box::pin(work);
-    let result = runtime.block_on(std::future::poll_fn(move |cx| {
-        crate::memory::release_if_due();
-        work.as_mut().poll(cx)
-    }));
-
+    let result = runtime.block_on(releasing_memory(work));
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
     result
+}
+
+/// The thread that calls `block_on` is not a worker, so `on_thread_park` does not cover it.
+fn releasing_memory<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    let mut work = Box::pin(work);
+    std::future::poll_fn(move |cx| {
+        crate::memory::release_if_due();
+        work.as_mut().poll(cx)
+    })
 }
 
 /// Like [`block_on`], on the calling thread only. For very small tasks, waking another thread costs more than the task.
@@ -194,5 +197,10 @@ mod tests {
         });
 
         assert!(sorted_waits[25] <= 20, "polls of other tasks until a byte was read: {sorted_waits:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn releasing_memory_adds_no_wakeup() {
+        skiff_test_support::assert_rests(releasing_memory(std::future::pending::<()>())).await;
     }
 }

@@ -61,6 +61,9 @@ pub struct AttachSession {
 }
 
 /// The master side of a terminal.
+///
+/// After a hangup, Tokio reports the descriptor as ready for good. An attempt that would block then ends the stream,
+/// because waiting for readiness again would spin.
 #[derive(Clone)]
 pub struct Terminal(Arc<AsyncFd<OwnedFd>>);
 
@@ -92,6 +95,7 @@ impl AsyncRead for Terminal {
     ) -> Poll<io::Result<()>> {
         loop {
             let mut guard = ready!(self.0.poll_read_ready(context))?;
+            let has_hung_up = guard.ready().is_read_closed();
             let attempt = guard.try_io(|inner| Ok(nix::unistd::read(inner.get_ref(), buffer.initialize_unfilled())?));
             match attempt {
                 Ok(Ok(count)) => {
@@ -101,6 +105,7 @@ impl AsyncRead for Terminal {
                 // A terminal returns EIO once its slave side is closed.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) => return Poll::Ready(Err(error)),
+                Err(_) if has_hung_up => return Poll::Ready(Ok(())),
                 Err(_) => {}
             }
         }
@@ -111,8 +116,11 @@ impl AsyncWrite for Terminal {
     fn poll_write(self: Pin<&mut Self>, context: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut guard = ready!(self.0.poll_write_ready(context))?;
-            if let Ok(result) = guard.try_io(|inner| Ok(nix::unistd::write(inner.get_ref(), bytes)?)) {
-                return Poll::Ready(result);
+            let has_hung_up = guard.ready().is_write_closed();
+            match guard.try_io(|inner| Ok(nix::unistd::write(inner.get_ref(), bytes)?)) {
+                Ok(result) => return Poll::Ready(result),
+                Err(_) if has_hung_up => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+                Err(_) => {}
             }
         }
     }
@@ -159,4 +167,45 @@ pub(super) fn writer(write: OwnedFd) -> io::Result<Writer> {
 pub(super) fn is_terminal(fd: Option<&OwnedFd>) -> bool {
     // SAFETY: isatty only looks at the descriptor, which is open.
     fd.is_some_and(|fd| unsafe { libc::isatty(fd.as_raw_fd()) } == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::{assert_rests, count_polls};
+    use std::time::Duration;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// The master side, and the program's side, which echoes nothing.
+    fn open() -> (Terminal, OwnedFd) {
+        use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
+
+        let pair = nix::pty::openpty(None, None).unwrap();
+        let mut settings = tcgetattr(&pair.slave).unwrap();
+        cfmakeraw(&mut settings);
+        tcsetattr(&pair.slave, SetArg::TCSANOW, &settings).unwrap();
+        (Terminal::new(pair.master).unwrap(), pair.slave)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_terminal_rests_while_its_program_neither_writes_nor_reads() {
+        let (mut terminal, _program) = open();
+        assert_rests(terminal.read_u8()).await;
+
+        // The kernel moves the input on in a few steps.
+        let polled = count_polls(Duration::from_secs(3600), terminal.write_all(&vec![b'x'; 1 << 20])).await;
+        assert!(polled.output.is_none() && polled.polls < 100, "{polled:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unread_input_fails_once_the_program_has_closed_its_terminal() {
+        let (mut terminal, program) = open();
+        drop(program);
+
+        // This waits for the hangup. A process that another test forks may hold the program's side for a moment.
+        assert_eq!(terminal.read(&mut [0]).await.unwrap(), 0);
+
+        let polled = count_polls(Duration::from_secs(3600), terminal.write_all(&vec![b'x'; 1 << 20])).await;
+        assert!(matches!(polled.output, Some(Err(_))), "{polled:?}");
+    }
 }

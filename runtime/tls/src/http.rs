@@ -225,7 +225,8 @@ impl Write for Pooled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::AsyncReadExt as _;
+    use skiff_test_support::assert_rests;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[tokio::test]
     async fn a_proxy_gets_plain_requests_and_tunnels_the_others() {
@@ -248,5 +249,16 @@ mod tests {
             let (_, head) = tokio::join!(client.send(request), receive);
             assert!(head.starts_with(expected) && head.contains("Basic dTpw"), "{head}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_rests_while_the_peer_neither_sends_nor_reads() {
+        let (stream, mut peer) = tokio::io::duplex(8);
+        let mut stream = TokioIo::new(Pooled { io: TokioIo::new(Box::new(stream)), is_forwarded: false });
+        peer.write_all(b"PRI").await.unwrap();
+
+        assert_rests(stream.read_exact(&mut [0; 64])).await;
+        assert_rests(stream.write_all(&[0; 64])).await;
+        assert_rests(stream.write_vectored(&[io::IoSlice::new(&[0])])).await;
     }
 }

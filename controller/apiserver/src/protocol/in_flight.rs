@@ -86,6 +86,8 @@ impl<T: Unpin> hyper::body::Body for GuardedBody<T> {
 mod tests {
     use super::*;
     use futures_util::stream;
+    use http_body_util::BodyExt as _;
+    use skiff_test_support::assert_rests;
 
     /// Whether the connection stays idle for a period that is long relative to the test's own work.
     async fn is_idle(in_flight: &InFlight) -> bool {
@@ -107,7 +109,8 @@ mod tests {
         assert!(!is_idle(&in_flight).await, "the second request is still in flight");
 
         let endless_body = Body::from_stream(stream::pending::<Result<Bytes, std::convert::Infallible>>());
-        let streaming = second.attach_to(Response::new(endless_body));
+        let mut streaming = second.attach_to(Response::new(endless_body));
+        assert_rests(streaming.frame()).await;
         assert!(!is_idle(&in_flight).await);
 
         drop(streaming);

@@ -271,7 +271,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityFixer<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::AsyncReadExt as _;
+    use skiff_test_support::assert_rests;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
@@ -362,5 +363,16 @@ mod tests {
 
         bits.resize(bits.len().next_multiple_of(8), 1);
         bits.chunks(8).map(|byte| byte.iter().fold(0, |sum, bit| sum << 1 | *bit as u8)).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rests_while_the_peer_neither_sends_nor_reads() {
+        let (stream, mut peer) = tokio::io::duplex(8);
+        let mut stream = AuthorityFixer::new(stream);
+        peer.write_all(b"PRI").await.unwrap();
+
+        assert_rests(stream.read_exact(&mut [0; 64])).await;
+        assert_rests(stream.write_all(&[0; 64])).await;
+        assert_rests(stream.write_vectored(&[io::IoSlice::new(&[0])])).await;
     }
 }

@@ -7,6 +7,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -59,7 +60,7 @@ where
 }
 
 /// The one message of a request.
-async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
+async fn receive(body: impl Body<Data = Bytes, Error: Display>, limit: usize) -> Result<Bytes, Status> {
     let mut body = pin!(body);
     let mut first = Bytes::new();
     let mut joined = BytesMut::new();
@@ -131,5 +132,32 @@ impl Body for ResponseBody {
             ResponseBody::General(body) => body.size_hint(),
             ResponseBody::Unary { .. } => SizeHint::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::{assert_rests, count_polls};
+    use std::time::Duration;
+
+    struct Silent;
+
+    impl Body for Silent {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Pending
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_complete_body_takes_one_poll_and_a_silent_one_rests() {
+        let complete = ResponseBody::Unary { message: Some(Bytes::from_static(b"\0\0\0\0\x01a")), ended: false };
+        let received = count_polls(Duration::from_secs(1), receive(complete, 1)).await;
+        assert_eq!((received.polls, received.output.unwrap().unwrap()), (1, "a".into()));
+
+        assert_rests(receive(ResponseBody::General(tonic::body::Body::new(Silent)), 1)).await;
     }
 }

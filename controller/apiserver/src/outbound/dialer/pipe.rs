@@ -84,6 +84,8 @@ impl AsyncWrite for Pipe {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt as _;
+    use skiff_test_support::assert_rests;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     fn data(bytes: &'static [u8]) -> Frame {
@@ -127,5 +129,19 @@ mod tests {
         drop(Pipe::of(stream));
         assert_eq!(agent.receive.recv().await, None);
         agent.send.closed().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rests_while_the_agent_neither_sends_nor_reads() {
+        let (stream, agent) = NodeStream::pair();
+        let mut pipe = Pipe::of(stream);
+        agent.send.send(data(b"")).await.expect("the pipe is open");
+        assert_rests(pipe.read_u8()).await;
+
+        while pipe.write_u8(0).now_or_never().is_some() {
+            tokio::task::yield_now().await;
+        }
+        assert_rests(pipe.write_u8(0)).await;
+        assert_rests(pipe.shutdown()).await;
     }
 }

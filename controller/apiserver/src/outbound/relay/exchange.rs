@@ -107,3 +107,25 @@ async fn copy(client: Upgraded, server: Upgraded) {
         _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt as _;
+    use skiff_test_support::assert_rests;
+    use tokio::io::AsyncReadExt as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn body_rests_while_the_backend_is_silent() {
+        let (connection, mut backend) = tokio::io::duplex(1024);
+        let respond = async {
+            backend.read_u8().await.unwrap();
+            backend.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na").await.unwrap();
+        };
+        let (response, ()) = tokio::join!(exchange(Box::new(connection), Request::new(Body::empty())), respond);
+
+        let mut body = response.unwrap().into_body();
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "a");
+        assert_rests(body.frame()).await;
+    }
+}

@@ -136,3 +136,31 @@ pub fn reserved(
     head.extensions.insert(Reserved);
     Response::from_parts(head, Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Class, MemoryBudget, Owner};
+    use super::*;
+    use crate::config::limits::ApiLimits;
+    use futures_util::StreamExt as _;
+    use http_body_util::BodyExt as _;
+    use skiff_test_support::{assert_rests, count_polls};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_body_wakes_once_a_second_and_a_silent_one_never() {
+        let budget = MemoryBudget::new(&ApiLimits { memory_bytes: 16 << 20, ..ApiLimits::default() });
+        let account = Account::new(&budget, Owner { name: "ann".into(), class: Class::Tenant }, http::Version::HTTP_2);
+        let content = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 4 << 20]))]).chain(stream::pending());
+        let mut body = meter(Response::new(Body::from_stream(content)), account, Connection::default()).await.unwrap();
+
+        // The pause looks for stalled clients.
+        let unread = body.frame().await;
+        let paused = count_polls(Duration::from_secs(60), body.frame()).await;
+        assert!(paused.output.is_none() && (60..=62).contains(&paused.polls), "{paused:?}");
+
+        // The release wakes the task once.
+        drop(unread);
+        assert!(count_polls(Duration::from_secs(1), body.frame()).await.polls <= 2);
+        assert_rests(body.frame()).await;
+    }
+}

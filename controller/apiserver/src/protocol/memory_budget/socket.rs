@@ -92,3 +92,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredSocket<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::assert_rests;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test(start_paused = true)]
+    async fn rests_while_the_peer_neither_sends_nor_reads() {
+        let (stream, mut peer) = tokio::io::duplex(8);
+        let mut stream = MeteredSocket { stream, connection: Connection::default() };
+        peer.write_all(b"PRI").await.unwrap();
+
+        assert_rests(stream.read_exact(&mut [0; 64])).await;
+        assert_rests(stream.write_all(&[0; 64])).await;
+        assert_rests(stream.write_vectored(&[io::IoSlice::new(&[0])])).await;
+    }
+}

@@ -97,3 +97,25 @@ impl Body for StreamBody {
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::assert_rests;
+    use std::future::poll_fn;
+
+    #[tokio::test(start_paused = true)]
+    async fn body_rests_between_events_and_ends_with_its_writer() {
+        let (mut writer, mut body) = channel();
+        let mut next_frame = async || poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
+
+        writer.message(&[b"event"]);
+        assert!(writer.flush().await);
+        assert!(next_frame().await.unwrap().unwrap().is_data());
+        assert_rests(next_frame()).await;
+
+        drop(writer);
+        assert!(next_frame().await.unwrap().unwrap().is_trailers());
+        assert!(next_frame().await.is_none());
+    }
+}
