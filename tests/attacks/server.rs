@@ -110,5 +110,7 @@ pub fn removed() -> anyhow::Result<()> {
         // The other servers continue to work.
         cluster.api.get("/api/v1/nodes").await?;
         Ok(())
-    })
+    })?;
+
+    local.wait_until_quiet()
 }

@@ -232,7 +232,9 @@ pub fn rotation() -> anyhow::Result<()> {
     refresh(&local)?;
     check_exec()?;
 
-    check_after_rotation(&local, (&old, &new), &before, &old_token)
+    check_after_rotation(&local, (&old, &new), &before, &old_token)?;
+
+    local.wait_until_quiet()
 }
 
 /// Checks that the old CA is rejected everywhere and that everything works with the new one.

@@ -90,7 +90,9 @@ pub fn renewal() -> anyhow::Result<()> {
 
         pods::start(&cluster.api, &pods::web("again", "a2")).await?;
         local.run(&["exec", "again", "--", "true"]).map(drop)
-    })
+    })?;
+
+    local.wait_until_quiet()
 }
 
 /// The leader's term, from its Lease.

@@ -230,5 +230,6 @@ pub fn encrypted_on_upgrade() -> anyhow::Result<()> {
     local.run(&["apply", "-f", &local.file("keyless.yaml", yaml)?])?;
     let value = local.run(&["get", "secret", "keyless", "-o", "jsonpath={.data.key}"])?;
     ensure!(value == encoded("keyless-2Lw8"), "{value}");
-    Ok(())
+
+    local.wait_until_quiet()
 }

@@ -62,6 +62,9 @@ pub fn fresh(local: &Local) -> anyhow::Result<Baseline> {
 
 /// Waits until every process of the cluster is idle, or reports the one that is not.
 pub fn settles(local: &Local, fresh: &Baseline) -> anyhow::Result<()> {
+    // The wait below would outlast a spin that ends with a timeout.
+    local.wait_until_quiet()?;
+
     let started = Instant::now();
     loop {
         let busy = busy(local, fresh)?;

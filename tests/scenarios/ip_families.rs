@@ -95,7 +95,9 @@ fn cluster(families: &str, prefixes: &[&str]) -> anyhow::Result<()> {
     wait_for_responses(endpoints.len())?;
     kubectl.run("delete networkpolicy friends")?;
     doctor(&local, 2 * prefixes.len())?;
-    pool_addresses(&kubectl, &page, prefixes.len())
+    pool_addresses(&kubectl, &page, prefixes.len())?;
+
+    local.wait_until_quiet()
 }
 
 /// A Service gets pool addresses that one node announces. Another node takes over if it is lost.

@@ -66,6 +66,11 @@ impl Local {
         self.run(&["up", "--servers", &servers, "--agents", &agents, "--dir", self.dir()]).map(drop)
     }
 
+    /// Checks that no process spins. A scenario that starts its own cluster ends with this.
+    pub fn wait_until_quiet(&self) -> anyhow::Result<()> {
+        skiff_test_support::wait_until_quiet(&self.dir)
+    }
+
     /// Takes the cluster down, and checks that nothing of it remains on the host.
     pub fn down(&self) -> anyhow::Result<()> {
         let instance = self.cluster()?.host.instance().to_owned();

@@ -61,7 +61,9 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     // The status may predate the reboot, and a process exists before its agent has recorded the start.
     second_cluster.until(&["exec", "deployment/second", "--", "true"], |_| true)?;
     ensure!(pods::processes("first") == other_processes, "the other cluster's pods are other processes");
-    Ok(())
+
+    first_cluster.wait_until_quiet()?;
+    second_cluster.wait_until_quiet()
 }
 
 /// `status` reports dead processes, `status --restart` restarts them, and `up` starts any that are not running.

@@ -22,6 +22,7 @@ pub fn brings_up_deploys_takes_down() -> anyhow::Result<()> {
     local.run(&["delete", "-f", manifest])?;
     local.until(&["get", "pods"], |pods| !pods.contains("web-"))?;
 
+    local.wait_until_quiet()?;
     local.down()?;
     ensure!(!local.dir.exists(), "the folder is still there");
     Ok(())

@@ -69,7 +69,9 @@ pub fn nodes() -> anyhow::Result<()> {
     memory(&k)?;
     join(&local, "a4", &[THRESHOLDS, "--image-gc-high-threshold=60", "--image-gc-low-threshold=55"])?;
     collected(&k)?;
-    kept_files(&k)
+    kept_files(&k)?;
+
+    local.wait_until_quiet()
 }
 
 /// A disk that fills up.

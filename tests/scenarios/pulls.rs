@@ -47,7 +47,9 @@ pub fn from_a_private_registry() -> anyhow::Result<()> {
     ensure!(layer_forms("a1/agent/images") == (false, true), "a node keeps layers unpacked, and only so");
 
     by_a_secret(&local)?;
-    crate::peers::give_layers(&local, &image.layers[0].dir_name())
+    crate::peers::give_layers(&local, &image.layers[0].dir_name())?;
+
+    local.wait_until_quiet()
 }
 
 /// Only pods with the pull secret can use an image, even if it is already on the node.

@@ -192,6 +192,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that no member spins.
+    pub fn wait_until_quiet(&self) -> anyhow::Result<()> {
+        skiff_test_support::wait_until_quiet(&self.dir)
+    }
+
     /// Checks that every process that exited by itself logged a reason, and that none hit a broken invariant.
     pub fn check_exits(&self) -> anyhow::Result<()> {
         for name in &self.running {

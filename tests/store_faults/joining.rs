@@ -75,7 +75,8 @@ pub fn over_a_link_that_breaks() -> anyhow::Result<()> {
         })
     };
     ensure!(read(&joiner)? == read(&leader)?, "the new member reads something else");
-    Ok(())
+
+    cluster.wait_until_quiet()
 }
 
 /// A number from a member's `/metrics`.

@@ -83,6 +83,7 @@ fn run_on(
     }
     check_members_agree(cluster, &log)?;
     cluster.check_exits()?;
+    cluster.wait_until_quiet()?;
     log.check_operations(&operations)?;
     log.check_leases(&lease_records, &observations)?;
     let searched = linearizability::check_keys(&by_key(&operations))?;

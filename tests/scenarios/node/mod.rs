@@ -42,7 +42,9 @@ pub fn all() -> anyhow::Result<()> {
         node_local::statics(&node).context("static pods")?;
         node_local::shutdown(&node).context("shutdown")
     };
-    run().map_err(|error| anyhow::anyhow!("{error:#}\nAgent log:\n{}", node.read("a2.log")))
+    run().map_err(|error| anyhow::anyhow!("{error:#}\nAgent log:\n{}", node.read("a2.log")))?;
+
+    node.local.wait_until_quiet()
 }
 
 impl Node {

@@ -1,5 +1,5 @@
-//! What the tests of all crates share: waiting for a state, counting polls, prerequisites, comparisons with recordings,
-//! seeded random numbers, ports and temporary directories.
+//! What the tests of all crates share: waiting for a state, checks that nothing spins, prerequisites, comparisons with
+//! recordings, seeded random numbers, ports and temporary directories.
 //!
 //! This crate depends on no other crate of the workspace, so every layer can use it as a dev-dependency.
 
@@ -11,6 +11,7 @@ mod polls;
 mod ports;
 mod prerequisites;
 mod random;
+mod rest;
 mod wait;
 
 pub use clock::with_stopped_clock;
@@ -19,6 +20,7 @@ pub use polls::{Polled, assert_rests, count_polls};
 pub use ports::reserve_port;
 pub use prerequisites::{require_dir, require_program, require_root, require_variable};
 pub use random::Random;
+pub use rest::wait_until_quiet;
 pub use tempfile::TempDir;
 pub use wait::{Outcome, TIMEOUT, Wait, soon, until, until_blocking};
 
