@@ -16,7 +16,7 @@ services:
     secrets: [db_password]
     volumes: [database:/var/lib/postgresql/data]
     healthcheck:
-      test: [CMD, pg_isready, -h, 127.0.0.1]
+      test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
       interval: 2s
       retries: 30
 
