@@ -192,6 +192,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
     upkeep = "storage/test_storage_upkeep.py"
     slices = {
         "soak": of("failover/test_soak.py"),
+        "day": of("day/test_day.py"),
         "disruptions": of("nodes/test_disruptions.py"),
         "unnoticed": of("failover/test_unnoticed.py"),
         "lossy-link": of("network/test_lossy_link.py"),

@@ -1,0 +1,1 @@
+new WebSocket("/chat").onmessage = (message) => document.body.append(message.data);
