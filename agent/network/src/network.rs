@@ -582,7 +582,12 @@ impl Inner {
         let host_ports = self.desired.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
         host_ports::save(&self.config.state_dir, &host_ports.filter(|(_, ports)| !ports.is_empty()).collect())?;
         self.sync_loopback()?;
-        self.reprogram().map(drop)
+        if self.awaits_services() { Ok(()) } else { self.reprogram().map(drop) }
+    }
+
+    /// Whether the rules of an earlier process still serve. New ones would lack every Service.
+    pub fn awaits_services(&self) -> bool {
+        self.stacks.iter().any(FamilyStack::is_inherited)
     }
 
     fn sync_loopback(&mut self) -> Result<()> {

@@ -223,11 +223,21 @@ impl FamilyStack {
     /// Replaces the table `skiff-loopback`.
     pub fn restore_loopback(&mut self, desired: &DesiredNetwork) -> Result<()> {
         self.loopback_ports = None;
-        self.sync_loopback(desired)
+        self.write_loopback(desired)
     }
 
     /// Serves the host ports whose address is on the loopback. The relay has a listener for each instead.
     pub fn sync_loopback(&mut self, desired: &DesiredNetwork) -> Result<()> {
+        // The table of an earlier process also has the ports of Services.
+        if let (Some(_), Dataplane::Kernel { nft, .. }) = (&self.inherited, &mut self.dataplane)
+            && nft.has_table(self.family, loopback::TABLE)?
+        {
+            return Ok(());
+        }
+        self.write_loopback(desired)
+    }
+
+    fn write_loopback(&mut self, desired: &DesiredNetwork) -> Result<()> {
         let family = self.family;
         let host_ports =
             self.pods(desired).flat_map(|(_, ip, pod)| pod.host_ports.iter().map(move |port| (ip, port.clone())));
@@ -267,6 +277,11 @@ impl FamilyStack {
     /// Whether this process has programmed the table.
     pub fn is_programmed(&self) -> bool {
         self.programmed.is_some()
+    }
+
+    /// Whether the table is that of an earlier process, whose Services this one does not know yet.
+    pub fn is_inherited(&self) -> bool {
+        self.inherited.is_some()
     }
 
     /// Updates the pod CIDRs. The next [`FamilyStack::reprogram`] rebuilds the table.

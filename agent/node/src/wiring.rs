@@ -13,7 +13,7 @@ use crate::machine::{self, Machine};
 use crate::membership::{enrol, identity};
 use crate::network::{cni, dead_nodes, dns, encryption, probes, tunnels};
 use crate::pods::{devices, images, manager, peers, shutdown, storage, streams};
-use crate::{admin, diagnostics, health, node_state};
+use crate::{admin, dataplane, diagnostics, health, node_state};
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
 use skiff_daemon::process;
@@ -22,10 +22,14 @@ use skiff_json::Value;
 use skiff_network::{Overlay, StorageRole};
 use skiff_pods::{PodManager, Report};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
+use tokio_util::sync::CancellationToken;
 
 /// Pod reports that may wait for the link.
 const REPORTS_MAX: usize = 1024;
+/// How long a node keeps its last status while its agent restarts.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
 type AgentTasks = Tasks<&'static Agent>;
 
@@ -52,7 +56,15 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let machine = Machine::read(&options, &node_ips, &dir, runtime.huge_pages());
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = Link::new(dir, enrolled, machine.clone(), token)?;
-    spawn_link_tasks(&tasks.with(link.clone()));
+    let started = CancellationToken::new();
+    if probes::was_ready(link.dir()) && dataplane::is_running(link.dir()).await {
+        // Only the agent has restarted, and the node still serves. A report of a starting node would take its address
+        // out of load balancers and Ingresses, so the session waits until the agent knows the node's state.
+        link.change_state(|state| state.is_network_up = true);
+    } else {
+        started.cancel();
+    }
+    spawn_link_tasks(&tasks.with(link.clone()), started.clone());
 
     let agent = Agent::open(options, node_ips, runtime, link).await?;
     let tasks = tasks.with(agent);
@@ -70,6 +82,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     spawn_pod_tasks(&tasks, &pods, reports, settings, history.clone())?;
 
     encryption::load_key(agent).await?;
+    started.cancel();
     spawn_network_tasks(&tasks);
 
     // Last, because `skiff status` takes this socket as the sign of a running agent.
@@ -84,11 +97,20 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn spawn_link_tasks(tasks: &Tasks<Link>) {
-    tasks.spawn("session", Link::session_loop);
+/// The session opens once `started` is cancelled.
+fn spawn_link_tasks(tasks: &Tasks<Link>, started: CancellationToken) {
+    tasks.spawn("session", move |link| open_sessions(link, started.clone()));
     tasks.spawn("servers", Link::connect_to_all_servers);
     tasks.spawn("split", Link::watch_for_split);
     tasks.spawn("certificate", Link::renew);
+}
+
+async fn open_sessions(link: Link, started: CancellationToken) -> TaskResult {
+    if tokio::time::timeout(RESTART_TIMEOUT, started.cancelled()).await.is_err() {
+        tracing::warn!("the agent is slow to start, so its node is NotReady meanwhile");
+        link.change_state(|state| state.is_network_up &= started.is_cancelled());
+    }
+    link.session_loop().await
 }
 
 fn spawn_node_tasks(tasks: &AgentTasks) {

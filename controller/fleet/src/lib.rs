@@ -15,6 +15,8 @@
 //! - Heartbeats are never written to the Raft log, so failure detection never waits for a disk.
 //! - A server uses only the protocol capabilities that an agent listed when it registered, so versions can be mixed
 //!   during an upgrade.
+//! - A session starts only when the server has the node's revision and the objects of every CRD, because a node
+//!   deletes whatever its first snapshot lacks.
 //! - A node learns of a pod's deletion only after every live node has removed the pod's endpoint, or after 30 s.
 //!   Otherwise requests would reach a pod that is already stopping. A pod without a grace period does not wait.
 

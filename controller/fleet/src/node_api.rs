@@ -3,6 +3,7 @@
 
 use futures_util::future::BoxFuture;
 use skiff_proto::fleet as pb;
+use skiff_view::Resource;
 
 /// Why a report failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -41,6 +42,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn join(&self, request: pb::JoinRequest) -> ApiFuture<pb::JoinAnswer>;
     /// Creates or updates the Node object.
     fn register(&self, node: String, object: Vec<u8>) -> ApiFuture<()>;
+    /// The resources that this server serves once it has loaded the stored CRDs.
+    fn loaded_resources(&self) -> ApiFuture<Vec<Resource>>;
     fn node_status(&self, node: String, status: Vec<u8>) -> ApiFuture<()>;
     fn pod_status(&self, node: String, status: pb::PodStatus) -> ApiFuture<()>;
     /// The pod has terminated on its node, so its object can be deleted.

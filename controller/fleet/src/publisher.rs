@@ -37,6 +37,8 @@ struct Inner {
     /// Sessions that are open, by node.
     nodes: Mutex<HashMap<String, watch::Sender<Mark>>>,
     revision: watch::Sender<u64>,
+    /// The view that `interest` reflects.
+    view: watch::Sender<Arc<View>>,
 }
 
 /// Changes that are not applied yet.
@@ -141,7 +143,9 @@ impl Publisher {
     pub fn new(load_object: Arc<ObjectLoader>) -> Publisher {
         let everyone = watch::Sender::new(0);
         let revision = watch::Sender::new(0);
-        let inner = Inner { interest: RwLock::default(), load_object, everyone, nodes: Mutex::default(), revision };
+        let view = watch::Sender::default();
+        let inner =
+            Inner { interest: RwLock::default(), load_object, everyone, nodes: Mutex::default(), revision, view };
         Publisher { inner: Arc::new(inner) }
     }
 
@@ -169,6 +173,11 @@ impl Publisher {
     /// The revision up to which all changes are published.
     pub fn revision(&self) -> watch::Receiver<u64> {
         self.inner.revision.subscribe()
+    }
+
+    /// The view whose objects are published.
+    pub fn view(&self) -> watch::Receiver<Arc<View>> {
+        self.inner.view.subscribe()
     }
 
     /// Returns a predicate for whether every live node has applied a pod (by UID) as an endpoint. A node that joins
@@ -215,6 +224,7 @@ impl Publisher {
                 self.apply_changes(&snapshot, &heartbeats, std::mem::take(&mut pending));
             self.wake(&wake_sets, &mut limiter);
             self.inner.revision.send_replace(snapshot.revision);
+            self.inner.view.send_replace(snapshot);
 
             tokio::select! {
                 changed = revision.changed() => if changed.is_err() { return },

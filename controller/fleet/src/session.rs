@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use skiff_proto::capabilities::CHUNKED_OBJECTS;
 use skiff_proto::fleet as pb;
 use skiff_proto::object_updates;
-use skiff_view::{Key, SharedView};
+use skiff_view::{Key, Resource, SharedView};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
@@ -71,6 +71,7 @@ pub async fn run(
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
     let (pod_cidr, seen_at) = wait_for_pod_cidr(&sessions.view, &node).await?;
     catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
+    wait_for_kinds(&sessions.fleet_publisher, &sessions.api.loaded_resources().await?).await?;
 
     let is_chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
     let updates = send_updates(
@@ -122,6 +123,16 @@ async fn catch_up(fleet_publisher: &Publisher, node_revision: u64) -> Result<(),
         // Another server may be further ahead. If all respond like this (after a restore), the node resyncs from
         // scratch.
         Err(_) => Err(Status::out_of_range(format!("this server has not caught up with revision {node_revision} yet"))),
+    }
+}
+
+/// Waits until the objects of all these resources are published. A server that has just started reaches the node's
+/// revision before it has parsed the CRDs, and its snapshot would then delete the node's Gateways and middlewares.
+async fn wait_for_kinds(fleet_publisher: &Publisher, resources: &[Resource]) -> Result<(), Status> {
+    let mut view = fleet_publisher.view();
+    match tokio::time::timeout(CATCH_UP_TIMEOUT, view.wait_for(|view| view.has_kinds(resources))).await {
+        Ok(published) => published.map(drop).map_err(server_stopping),
+        Err(_) => Err(Status::unavailable("this server has not loaded the custom resources yet")),
     }
 }
 
@@ -286,7 +297,6 @@ mod tests {
     use super::*;
     use crate::heartbeats::FailureDetector;
     use skiff_objects::feed::FeedEvent;
-    use skiff_view::{Key, Resource};
 
     fn object(plural: &str, name: &str, revision: u64) -> FeedEvent {
         let metadata = format!(r#"{{"name": "{name}", "uid": "{name}", "resourceVersion": "{revision}"}}"#);

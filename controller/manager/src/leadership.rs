@@ -19,6 +19,9 @@ use tokio::sync::{broadcast, watch};
 /// Delay before retrying the barrier. The cluster has no controllers meanwhile, so there is no backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A CRD that is deleted during the wait never arrives, so the task then starts again.
+const KINDS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The controllers that start, fail or delete objects because of the date alone.
 const NEED_TRUSTED_CLOCK: [&str; 4] = ["cronjob", "job", "events", "tokens"];
 
@@ -46,6 +49,11 @@ pub async fn run(mut candidate: Candidate, on_lead: impl Fn(&Tasks<LeaderContext
     let mut leadership = api.store().leadership();
     // Controllers need the bootstrap RBAC roles before they can write.
     api.ready().await;
+    // Without the Gateways, they would give away their ports and addresses.
+    let resources = api.loaded_resources().await.map_err(|status| anyhow::anyhow!("{}", status.message))?;
+    let mut revision = candidate.view.revision.clone();
+    let loaded = revision.wait_for(|_| candidate.view.read().has_kinds(&resources));
+    tokio::time::timeout(KINDS_TIMEOUT, loaded).await.context("the view lacks some custom resources")??;
 
     loop {
         let term = leadership.wait_for(|leadership| leadership.is_leader()).await?.term;

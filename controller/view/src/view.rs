@@ -266,6 +266,11 @@ impl View {
         &self.kinds
     }
 
+    /// Whether all these kinds are fully cached. After a server's start, custom kinds arrive later than the others.
+    pub fn has_kinds(&self, resources: &[Resource]) -> bool {
+        resources.iter().all(|resource| self.kinds.by_resource(resource).is_some())
+    }
+
     /// Drops objects of kinds that are no longer served, because their deletions would go unnoticed. They return if the
     /// kind does.
     pub fn set_kinds(&mut self, kinds: Arc<ServedKinds>) {

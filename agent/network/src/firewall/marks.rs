@@ -92,6 +92,10 @@ pub fn write(nft: &mut Nft, table: &str, Contents { traffic, denials }: &Content
     Ok(())
 }
 
+pub fn exists(nft: &mut Nft, table: &str) -> Result<bool> {
+    Ok(nft.has_table(Family::Ipv4, table)? || nft.has_table(Family::Ipv6, table)?)
+}
+
 pub fn remove(nft: &mut Nft, table: &str) -> Result<()> {
     write(nft, table, &Contents::default())
 }

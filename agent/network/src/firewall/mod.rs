@@ -60,9 +60,9 @@ impl Network {
         self.spawn("net-firewall", move |inner, rounds| {
             let report = |round| worker::publish(rounds, round);
             run(NODE_TABLE, report, &on_effects, || {
-                let scope = Some(if_alive(&inner, |inner| scope(inner))?);
+                let (scope, is_partial) = if_alive(&inner, |inner| (Some(scope(inner)), inner.awaits_services()))?;
                 if !may_accept {
-                    return Some(Desired { traffic: Traffic::default(), scope });
+                    return Some(Desired { traffic: Traffic::default(), scope, is_partial });
                 }
 
                 let (config, peers, is_spread, has_wireguard) = if_alive(&inner, |inner| {
@@ -92,7 +92,7 @@ impl Network {
                     crosses_nat: is_spread,
                     is_temporary: false,
                 };
-                Some(Desired { traffic, scope })
+                Some(Desired { traffic, scope, is_partial })
             })
         })
     }
@@ -120,6 +120,8 @@ struct Desired {
     traffic: Traffic,
     /// Only a node has published ports.
     scope: Option<Scope>,
+    /// A restarted agent does not know the other nodes and the published ports yet.
+    is_partial: bool,
 }
 
 /// Opens a server's TCP `ports` to the addresses that `members` returns, until it returns `None`. A server cannot rely
@@ -175,7 +177,8 @@ fn run_logged(table: &str, desired_traffic: impl Fn() -> Option<Traffic>) {
         last_result = result;
     };
 
-    if let Err(error) = run(table, report, &drop, || Some(Desired { traffic: desired_traffic()?, scope: None })) {
+    let desired = || Some(Desired { traffic: desired_traffic()?, scope: None, is_partial: false });
+    if let Err(error) = run(table, report, &drop, desired) {
         tracing::warn!("{error:#}");
     }
 }
@@ -194,7 +197,8 @@ fn run(
         Err(error) => anyhow::bail!("cannot watch the host's firewall: {error}"),
     };
 
-    let mut firewall = Firewall { table, nft, on_effects, marked: None, trusted: Default::default() };
+    let mut firewall =
+        Firewall { table, nft, on_effects, marked: None, is_inherited: true, trusted: Default::default() };
     let mut next_reconcile = Instant::now();
     let mut backoff = POLL_INTERVAL;
     let mut last_inputs = None;
@@ -206,6 +210,7 @@ fn run(
         let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
         if is_damaged {
             firewall.marked = None;
+            firewall.is_inherited = false;
         }
         if changes.overrun || changes.restructured.iter().any(firewalld::is_firewalld_table) {
             firewall.trusted.invalidate();
@@ -242,6 +247,8 @@ struct Firewall<'a> {
     nft: Nft,
     /// The content of the marking table, if it is known.
     marked: Option<Contents>,
+    /// No table of an earlier process has been replaced or damaged.
+    is_inherited: bool,
     on_effects: &'a dyn Fn(Effects),
     trusted: firewalld::TrustedZone,
 }
@@ -259,7 +266,7 @@ impl Firewall<'_> {
         repairs
     }
 
-    fn apply(&mut self, Desired { traffic, scope }: &Desired, repairs: &mut Repairs) -> Result<()> {
+    fn apply(&mut self, Desired { traffic, scope, is_partial }: &Desired, repairs: &mut Repairs) -> Result<()> {
         let mut detected = nftables::DetectedFirewalls::default();
         for hook in traffic.hooks() {
             nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut detected, repairs)?;
@@ -283,6 +290,12 @@ impl Firewall<'_> {
             }
             marked.denials = denials::enforcement(&chains, scope, may_accept);
             (self.on_effects)(Effects::of(chains, scope));
+        }
+
+        // A table from partial knowledge would shut out the other nodes, and open the ports that the host denies.
+        self.is_inherited = self.is_inherited && *is_partial && marks::exists(&mut self.nft, self.table)?;
+        if self.is_inherited {
+            return Ok(());
         }
 
         if self.marked.as_ref() != Some(&marked) {

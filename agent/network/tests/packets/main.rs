@@ -29,6 +29,18 @@ const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 50));
 const SERVICE6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd43, 0, 0, 0, 0, 0, 0, 0x50));
 
 fn service(endpoints: &[IpAddr], protocol: Protocol, node_port: Option<u16>, sticky: Option<u32>) -> ServiceState {
+    let (key, port) = service_port(endpoints, protocol, node_port, sticky);
+    let mut state = ServiceState::default();
+    state.insert(key, port);
+    state
+}
+
+fn service_port(
+    endpoints: &[IpAddr],
+    protocol: Protocol,
+    node_port: Option<u16>,
+    sticky: Option<u32>,
+) -> (PortKey, ServicePort) {
     let choice = EndpointSet {
         endpoints: endpoints.iter().map(|ip| Endpoint { ip: *ip, port: 8080 }).collect(),
         has_remote_endpoints: false,
@@ -42,10 +54,7 @@ fn service(endpoints: &[IpAddr], protocol: Protocol, node_port: Option<u16>, sti
         outside: choice,
         ..ServicePort::default()
     };
-
-    let mut state = ServiceState::default();
-    state.insert(key, port);
-    state
+    (key, port)
 }
 
 fn tally(namespace: &File, to: (IpAddr, u16), times: usize) -> BTreeMap<String, usize> {

@@ -92,6 +92,31 @@ async fn tables_flushed_while_stopped_return_without_a_server() {
 
 #[tokio::test]
 #[ignore = "needs root and nft"]
+async fn host_ports_of_a_restarted_agent_leave_the_services_alone() {
+    let [node1, _node2] = two_nodes("inherit", Overlay::Auto).await;
+    let localhost = std::net::IpAddr::from([127, 0, 0, 1]);
+    let port = skiff_network::HostPort { host_ip: None, host_port: 81, container_port: 8080, protocol: Protocol::Tcp };
+    let _exited = pod(&node1, "pod-a", vec![port]).await;
+    let web = pod(&node1, "pod-b", vec![]).await;
+    serve(&web.namespace, 8080, "web");
+
+    let (key, port) = crate::service_port(&[web.ip], Protocol::Tcp, None, None);
+    let mut services = skiff_network::ServiceState::default();
+    services.insert(key, skiff_network::rules::ServicePort { loopback_ips: vec![localhost], ..port });
+    node1.network.set_services(services).await.unwrap();
+
+    let config = node1.config.clone();
+    drop(node1.network);
+    let restarted = netns::inside_file(&node1.namespace, || Network::start(config).unwrap()).unwrap();
+    restarted.detach("pod-a").await.unwrap();
+
+    for address in [SERVICE, localhost] {
+        assert!(request(&node1.namespace, (address, 80)).unwrap().starts_with("web "), "{address}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root and nft"]
 async fn listed_ruleset_loads_again() {
     skiff_test_support::require_program("nft");
 

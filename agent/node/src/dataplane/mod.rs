@@ -280,6 +280,11 @@ impl Inner {
     }
 }
 
+/// Whether an earlier agent with this directory has left a process, which no reboot does.
+pub(super) async fn is_running(dir: &std::path::Path) -> bool {
+    protocol::connect(dir).await.is_ok()
+}
+
 /// Identifies this binary, also among builds of one commit, and the environment variables that the process reads.
 fn build_id() -> anyhow::Result<String> {
     let binary = std::fs::metadata("/proc/self/exe").context("reading /proc/self/exe")?;

@@ -28,7 +28,11 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    /// A status of the node replaces the queued one, which would undo a newer registration for a moment.
     pub fn push(&mut self, message: Message) {
+        if matches!(message, Message::NodeStatus(_)) {
+            self.queued.retain(|queued| !matches!(queued, Message::NodeStatus(_)));
+        }
         if self.queued.len() >= QUEUE_MAX {
             self.queued.pop_front();
         }

@@ -17,6 +17,7 @@ use skiff_network::{Network, Overlay};
 use skiff_proto::fleet::NodeNames;
 use skiff_types::keys::{NETWORK_CONDITION, PEER_SAMPLE, PEERS_REACHABLE};
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -72,12 +73,17 @@ impl Reachability {
 pub async fn run(agent: &Agent) -> TaskResult {
     let Agent { options, link, network, .. } = agent;
     let is_disabled = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
-    let is_ready = is_disabled || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();
+    let is_ready = is_disabled || was_ready(link.dir()) || !network.pods().is_empty();
     if is_ready {
         mark_ready(link);
     }
 
     if is_disabled { Ok(()) } else { probe_loop(agent, is_ready).await }
+}
+
+/// Whether the node with this agent directory has ever been Ready.
+pub fn was_ready(dir: &Path) -> bool {
+    dir.join(WAS_READY).exists()
 }
 
 fn mark_ready(link: &Link) {

@@ -70,6 +70,7 @@ use plugins::Plugins;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_objects::hpa_queries::HpaQuery;
+use skiff_objects::object::Resource;
 use skiff_store::Store;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -227,6 +228,14 @@ impl ApiServer {
     /// The kinds that are served.
     pub fn kinds(&self) -> &Kinds {
         self.state.store.kinds()
+    }
+
+    /// Waits until this server has loaded the CRDs that its store has, and returns all resources that it serves.
+    pub async fn loaded_resources(&self) -> Result<Vec<Resource>, Status> {
+        self.state.definitions.reach_local(&self.state.store).await?;
+
+        let kinds = self.kinds().now();
+        Ok(kinds.served().iter().map(|kind| Resource::new(&kind.group, &kind.version, &kind.plural)).collect())
     }
 
     /// Whether the default namespaces and roles exist.

@@ -24,7 +24,7 @@ use skiff_proto::fleet as pb;
 use skiff_types::keys::{JOIN_TAINTS, NODE_KEY_HASH};
 use skiff_types::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_types::read::Decode as _;
-use skiff_view::Key;
+use skiff_view::{Key, Resource};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
@@ -457,6 +457,9 @@ impl NodeApi for NodeClients {
     }
     fn register(&self, node: String, object: Vec<u8>) -> ApiFuture<()> {
         self.run(|clients| clients.do_register(node, object))
+    }
+    fn loaded_resources(&self) -> ApiFuture<Vec<Resource>> {
+        self.run(|clients| async move { clients.api.loaded_resources().await.map_err(to_api_error) })
     }
     fn node_status(&self, node: String, status: Vec<u8>) -> ApiFuture<()> {
         self.run(|clients| async move {
