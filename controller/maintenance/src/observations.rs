@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use skiff_base::quorum::Voter;
 use skiff_health::Problem;
+use skiff_health::probe::Outcome;
 use skiff_procedures::Results;
 use skiff_view::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,16 @@ pub struct Agent {
     /// The pods that are still on the node start there again.
     #[serde(default)]
     pub keeps_pods: bool,
+}
+
+/// A port at which a machine's proxy should serve sites.
+#[derive(Clone, Debug)]
+pub struct SitePort {
+    pub number: u16,
+    /// The machine reports that its firewall closes it.
+    pub is_blocked: bool,
+    /// The result of a connection from another node.
+    pub outcome: Outcome,
 }
 
 /// The defaults object to nothing.
@@ -48,6 +59,8 @@ pub struct Observations {
     pub problems: Vec<Problem>,
     /// Those problems predate the report in [`Needs::report`].
     pub awaits_report: bool,
+    /// The ports of the machine in [`Needs::site_ports`].
+    pub site_ports: BTreeMap<String, Vec<SitePort>>,
     /// The current or next opening of the maintenance window.
     pub window: Option<Range<Timestamp>>,
     /// By the operation's ID.
@@ -66,6 +79,8 @@ pub struct Needs {
     pub other_work: bool,
     /// Problems that reflect a report which this node has sent after this time.
     pub report: Option<(String, Timestamp)>,
+    /// Probes of the ports at which this machine serves sites.
+    pub site_ports: Option<String>,
 }
 
 #[derive(Clone, Copy)]

@@ -4,6 +4,7 @@ use crate::exclusion::{Activity, Kind};
 use crate::*;
 use jiff::{SignedDuration, Timestamp};
 use skiff_base::quorum::Voter;
+use skiff_health::probe::Outcome;
 use skiff_health::{Problem, Severity, Subject, SubjectKind};
 use skiff_json::{Value, json};
 use skiff_routes::operations::{DrainRequest, Line, Plan, Request, Start, State, UpgradeRequest};
@@ -281,6 +282,42 @@ fn only_a_new_problem_of_the_machine_stops_a_reboot() {
             vec![Problem::new(skiff_health::Kind::HostFault, subject, Severity::Warning, cluster.now, "", "")];
         cluster.wait(TIMEOUT_SECONDS);
         assert_eq!((cluster.rebooted.len(), cluster.run().stop.is_some()), (reboots, reboots == 1));
+    }
+}
+
+#[test]
+fn a_machine_that_no_longer_serves_its_sites_stops_a_reboot() {
+    let ports = |state: &str| {
+        let outcome = match state {
+            "reached" => Outcome::Passed,
+            "refused" => Outcome::Failed("connection refused".into()),
+            _ => Outcome::Untested,
+        };
+        Vec::from_iter((state != "deleted").then_some(SitePort { number: 80, is_blocked: state == "blocked", outcome }))
+    };
+
+    for (before, after, cause) in [
+        ("reached", "reached", None),
+        ("reached", "blocked", Some("its firewall closes port 80")),
+        ("untested", "blocked", Some("its firewall closes port 80")),
+        ("reached", "refused", Some("no longer reach its sites at port 80: connection refused")),
+        ("reached", "untested", None),
+        ("reached", "deleted", None),
+        ("blocked", "blocked", None),
+        ("refused", "refused", None),
+        ("untested", "refused", None),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.seen.site_ports.insert("a1".into(), ports(before));
+        cluster.start(Kind::Reboot, "").unwrap();
+        cluster.wait(3);
+
+        cluster.seen.site_ports.insert("a1".into(), ports(after));
+        cluster.wait(TIMEOUT_SECONDS);
+        let stop = cluster.run().stop.as_ref().map(|stop| stop.detail.as_str());
+
+        assert_eq!(cluster.rebooted.len(), if cause.is_some() { 1 } else { 3 }, "{before}, then {after}");
+        assert!(stop.unwrap_or_default().contains(cause.unwrap_or_default()), "{stop:?}");
     }
 }
 

@@ -6,7 +6,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.bench import BINARY, Cluster, Traffic, ingress, service, unprobed_pod, wait_until, web_pod, workload
+from harness.bench import (
+    BINARY,
+    Cluster,
+    Traffic,
+    http_get,
+    ingress,
+    network_of,
+    service,
+    unprobed_pod,
+    wait_until,
+    web_pod,
+    workload,
+)
 from harness.installed_cluster import InstalledCluster
 from harness.receiver import Receiver
 from harness.systemd_machine import SystemdMachine
@@ -278,6 +290,23 @@ def test_a_planned_absence_is_a_notice_and_a_new_problem_stops_the_run(bench):
         wait_until("the machine and its database are away", is_off, 120)
         machine.boot()
         assert "a1 has returned with a new problem: node a1 serves no Ingress" in command.communicate(timeout=240)[0]
+    assert cluster.boots() == [1, 2]
+
+
+def test_a_firewall_that_starts_at_boot_stops_the_run_at_the_first_machine(bench):
+    cluster = InstalledCluster(bench, servers=1, agents=1)
+    machine = cluster["a1"]
+    cluster.apply(workload("Deployment", "web", web_pod()), service("web", "10.43.0.80"), ingress("web"))
+    cluster.wait_for_pods(1)
+    with network_of(bench.pid):
+        wait_until("the machine serves the site", lambda: http_get(machine.address, host="web"))
+
+    rules = "table inet wall { chain input { type filter hook input priority 0; tcp dport 80 drop; }; }"
+    unit = f"[Service]\nType=oneshot\nExecStart=nft '{rules}'\n[Install]\nWantedBy=multi-user.target\n"
+    (machine.root / "etc/systemd/system/wall.service").write_text(unit)
+    machine.sh("systemctl enable wall")
+
+    assert "its firewall closes port 80" in rejection(cluster, "reboot", "--all", "--timeout=60s")
     assert cluster.boots() == [1, 2]
 
 

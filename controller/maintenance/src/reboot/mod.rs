@@ -3,6 +3,7 @@
 mod decide;
 pub(crate) mod plan;
 mod run;
+mod site_ports;
 pub(crate) mod survey;
 mod turn;
 

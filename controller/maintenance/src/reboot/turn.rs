@@ -1,6 +1,7 @@
 //! One round of one machine's turn: collects the facts, and applies the action that `decide` returns for them.
 
 use super::decide::{self, Action, Boot, Facts};
+use super::site_ports::{Comparison, ServedPorts};
 use super::{plan, survey};
 use crate::observations::{Needs, World};
 use jiff::{SignedDuration, Timestamp};
@@ -36,6 +37,7 @@ struct Before {
     promises: Promises,
     ports: BTreeMap<String, Ports>,
     problems: BTreeSet<String>,
+    site_ports: ServedPorts,
     /// The workloads that restart elsewhere, and those that go down with the machine.
     restarted: BTreeSet<String>,
     staying: BTreeSet<String>,
@@ -53,6 +55,8 @@ struct Current {
     is_requested: bool,
     /// The restart counts of the machine's ready pods, and since when they have been so.
     steady: Option<(BTreeMap<String, i32>, Timestamp)>,
+    /// When the machine first lacked nothing but the check of its sites.
+    checks_sites_since: Option<Timestamp>,
     /// The action that follows once the run's cordon is undone.
     after_release: Option<Action>,
 }
@@ -73,6 +77,7 @@ impl Turn {
         self.current.begun = now;
         self.current.is_requested = false;
         self.current.steady = None;
+        self.current.checks_sites_since = None;
     }
 
     pub fn interrupted(&self, is_away: bool) -> impl Iterator<Item = &String> {
@@ -104,6 +109,9 @@ impl Turn {
         if *step == Step::Settling {
             needs.missing_copies = true;
             needs.report = Some((name.clone(), self.current.begun + REPORT_DELAY));
+        }
+        if *step == Step::Pending || self.current.checks_sites_since.is_some() {
+            needs.site_ports = Some(name.clone());
         }
         if !self.needs_agent(run, world) {
             return;
@@ -161,6 +169,7 @@ impl Turn {
         };
         if machine.step == Step::Settling {
             self.settle(&machine, &mut facts, world);
+            self.check_sites(&machine.name, &mut facts, world);
         }
         // The need has arisen in this round, so the next one has the response.
         if self.needs_agent(run, world) && !add_agent(&machine, &mut facts, world) {
@@ -181,6 +190,7 @@ impl Turn {
             promises: Promises::new(limits, [&cost]),
             ports: recovery::ports(world.view, &machine.name),
             problems: survey::problems(&machine.name, world).into_keys().collect(),
+            site_ports: ServedPorts::of(world.seen.site_ports.get(&machine.name).map_or(&[], Vec::as_slice)),
             ..Before::default()
         };
 
@@ -250,6 +260,26 @@ impl Turn {
                 facts.unfinished = Some("it has not reported its health yet".into());
             }
             None => {}
+        }
+    }
+
+    /// This check is the last one, because a firewall may start later than the pods.
+    fn check_sites(&mut self, name: &str, facts: &mut Facts, world: World<'_>) {
+        let Some(before) = self.before.as_ref().filter(|before| !before.site_ports.is_empty()) else { return };
+        if facts.blocker.is_some() || (facts.unfinished.is_some() && self.current.checks_sites_since.is_none()) {
+            return;
+        }
+
+        let since = *self.current.checks_sites_since.get_or_insert(world.now);
+        let has_waited = facts.is_overdue || has_lasted(since, PROBLEM_SECONDS_MAX, world.now);
+
+        match world.seen.site_ports.get(name).map(|ports| before.site_ports.compare(ports)) {
+            Some(Comparison::Served) => {}
+            Some(Comparison::Closed(reason)) if has_waited => facts.blocker = Some(reason),
+            Some(Comparison::Closed(reason)) => facts.unfinished = Some(reason),
+            // The other nodes may all be gone, which says nothing about this one.
+            Some(Comparison::Untested) if has_waited => {}
+            Some(Comparison::Untested) | None => facts.unfinished = Some("no node has checked its sites yet".into()),
         }
     }
 

@@ -1,13 +1,9 @@
 //! Has nodes run the probes that the evaluation has planned. One node's success is enough.
 
 use crate::ServerState;
-use crate::messaging::tunnel;
-use anyhow::{Context as _, ensure};
-use axum::body::{Body, to_bytes};
-use http::Request;
-use http::header::{CONTENT_TYPE, HOST};
+use crate::messaging::probes::run_batch;
 use skiff_daemon::tasks::TaskResult;
-use skiff_health::probe::{NODE_PATH, Outcome, PROBES_MAX, Probe, Records, TIMEOUT};
+use skiff_health::probe::{PROBES_MAX, Probe, Records};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +13,6 @@ const PAUSE: Duration = Duration::from_secs(29);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(4);
 /// A path that has never worked may be closed on purpose, so it gets only this many early retries.
 const RETRIES_MAX: u32 = 12;
-const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
     let inputs = &server.health_inputs;
@@ -59,37 +54,4 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
         }
         inputs.probes.send_replace(Arc::new(records.clone()));
     }
-}
-
-async fn run_batch(server: &ServerState, witnesses: &[String], batch: Vec<Probe>) -> BTreeMap<Probe, Outcome> {
-    let mut outcomes: BTreeMap<_, _> = batch.into_iter().map(|probe| (probe, Outcome::Untested)).collect();
-
-    for witness in witnesses {
-        let open: Vec<Probe> = outcomes
-            .iter()
-            .filter(|(_, outcome)| **outcome != Outcome::Passed)
-            .filter(|(probe, _)| probe.server_name.is_some() || probe.machine.as_ref() != Some(witness))
-            .map(|(probe, _)| probe.clone())
-            .collect();
-        if open.is_empty() {
-            continue;
-        }
-
-        match tokio::time::timeout(2 * TIMEOUT, query(server, witness, &open)).await.context("no response").flatten() {
-            Ok(found) => outcomes.extend(open.into_iter().zip(found).filter(|(_, found)| *found != Outcome::Untested)),
-            // It is stopping or runs an older release, which says nothing about the addresses.
-            Err(error) => tracing::debug!(node = %witness, "cannot run probes: {error:#}"),
-        }
-    }
-    outcomes
-}
-
-async fn query(server: &ServerState, node: &str, probes: &[Probe]) -> anyhow::Result<Vec<Outcome>> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::to_vec(&probes)?))?;
-
-    let response =
-        tunnel::request(server, node, request).await.map_err(|status| anyhow::anyhow!("{}", status.message))?;
-    ensure!(response.status().is_success(), "it responded with {}", response.status());
-    Ok(skiff_json::from_slice(&to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }

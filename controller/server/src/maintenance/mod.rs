@@ -9,6 +9,7 @@ mod machines;
 mod observe;
 mod reboot_api;
 mod rights;
+mod site_ports;
 mod task;
 mod upgrade;
 mod window;

@@ -1,6 +1,7 @@
 //! Collects the observations that a decision needs, and runs the decision off the async threads.
 
 use super::machines::{self, Probe};
+use super::site_ports;
 use super::window::Window;
 use crate::operations::{claims, stored};
 use crate::{ServerState, dns, storage, virtual_ip};
@@ -56,6 +57,10 @@ pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) ->
     }
     if needs.missing_copies {
         seen.missing_copies = storage::missing_copies(server).await.unwrap_or_else(describe);
+    }
+    if let Some(name) = needs.site_ports {
+        let ports = site_ports::probe(server, &name).await?;
+        seen.site_ports.insert(name, ports);
     }
 
     seen.awaits_report = needs.report.is_some_and(|(name, since)| !has_evaluated_report(server, &name, since));
