@@ -3,18 +3,35 @@
 import json
 import re
 import socket
+import sys
 import threading
 
 import pytest
 
 from deploys.test_compose_lifecycle import IDLE, Project, service
-from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
 from harness.tools import require_variable
 
 pytestmark = pytest.mark.long
 
 FIXED_IP = "172.22.1.254"
 HEALTHCHECK = {"test": "wget -qO- http://127.0.0.1:8080", "interval": "1s", "timeout": "10s", "retries": 60}
+
+# A resolver with the address of one outside name, and a wildcard for home.example.
+LAN_RESOLVER = r"""
+import socket, sys
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind((sys.argv[1], 53))
+while True:
+    query, client = udp.recvfrom(512)
+    question = query[12 : query.index(0, 12) + 5]
+    name = question[:-5].lower()
+    address = "192.0.2.66" if name.endswith(b"\4home\7example") else name == b"\3api\3pay\7example" and "192.0.2.1"
+    has_record = bool(address) and question[-3] == 1
+    header = bytes([0x81, 0x80 if address else 0x83, 0, 1, 0, has_record, 0, 0, 0, 0])
+    record = bytes.fromhex("c00c 0001 0001 0000001e 0004") + socket.inet_aton(address) if has_record else b""
+    udp.sendto(query[:2] + header + question + record, client)
+"""
 
 
 def site(text, **keys):
@@ -104,6 +121,23 @@ def test_an_address_outlives_edits_moves_and_rollbacks(bench):
     project.services["api"]["deploy"] = {"endpoint_mode": "dnsrr"}
     project("up")
     wait_until("the name leads to the pod", lambda: resolve(project, "proxy", "api").startswith("10.42."))
+
+
+def test_a_wildcard_in_the_hosts_search_domain_captures_no_outside_name(bench):
+    cluster = Cluster(bench, agents=0)
+    machine = cluster["s1"]
+    machine.spawn(sys.executable, "-c", LAN_RESOLVER, machine.address)
+    machine.resolv_conf.write_text(f"nameserver {machine.address}\nsearch home.example\n")
+
+    project = Project(cluster, "shop", {"app": service(), "web": site("web")})
+    project("up")
+    for name, address in ("api.pay.example", "192.0.2.1"), ("nas", "192.0.2.66"), ("nas.attic", "192.0.2.66"):
+        assert resolve(project, "app", name) == address, name
+    expect(project, "app", "web.shop", "web")
+
+    project.write("Dockerfile", f"FROM {IMAGE}\nRUN ping -c1 -W1 api.pay.example | grep -F '(192.0.2.1)'\n")
+    project.services["app"] |= {"image": "built:1", "build": "."}
+    project("build", "--remote-build")
 
 
 def test_fixed_addresses_and_resolvers_apply_to_their_own_project(bench):

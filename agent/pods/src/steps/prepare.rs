@@ -249,10 +249,7 @@ fn render_etc_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> EtcFiles {
     let downward_context: DownwardContext = ctx.situation(ip);
     let hostname = etc_files::hostname(pod, &config.node_name);
     let host_file = fs::read_to_string("/etc/hosts").unwrap_or_default();
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let spec = pod.spec.clone().unwrap_or_default();
-    let resolver =
-        etc_files::resolver(&spec, namespace, &config.cluster_dns, &config.cluster_domain, &ctx.host_resolver());
+    let resolver = etc_files::resolver(pod, &config.cluster_dns, &config.cluster_domain, &ctx.host_resolver());
     let hosts = etc_files::hosts(pod, &hostname, &config.cluster_domain, &downward_context.pod_ips, &host_file);
 
     vec![

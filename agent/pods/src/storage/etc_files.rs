@@ -1,7 +1,8 @@
 //! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use skiff_types::compose::{NODE_NAMES, POD_NAMES};
+use skiff_routes::builds::IDLE_IMAGE;
+use skiff_types::compose::{NODE_NAMES, POD_NAMES, PROJECT_LABEL};
 use std::net::IpAddr;
 
 /// The pod's hostname.
@@ -191,14 +192,23 @@ impl ResolvConf {
 /// The `dnsConfig` option that moves search list expansion to cluster DNS.
 const SERVER_SEARCH: &str = "server-search";
 
+/// Whether the pod resolves a name with dots as it stands before it appends a search domain, as under Docker. That
+/// applies to Compose services and builds, unless they set `ndots` themselves.
+fn prefers_bare_names(pod: &Pod, spec: &PodSpec) -> bool {
+    let is_service = pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROJECT_LABEL));
+    let is_build = spec.containers.iter().any(|container| container.image.as_deref() == Some(IDLE_IMAGE));
+    (is_service || is_build) && !has_option(spec, "ndots")
+}
+
+fn has_option(spec: &PodSpec, name: &str) -> bool {
+    let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
+    options.any(|option| option.name.as_deref() == Some(name))
+}
+
 /// Builds a pod's resolv.conf from its DNS policy and configuration.
-pub fn resolver(
-    spec: &PodSpec,
-    namespace: &str,
-    cluster_dns: &[String],
-    domain: &str,
-    host: &ResolvConf,
-) -> ResolvConf {
+pub fn resolver(pod: &Pod, cluster_dns: &[String], domain: &str, host: &ResolvConf) -> ResolvConf {
+    let spec = &pod.spec.clone().unwrap_or_default();
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     let uses_cluster_dns = match policy {
         "ClusterFirst" => spec.host_network != Some(true),
@@ -207,12 +217,20 @@ pub fn resolver(
     };
 
     let mut resolver = if uses_cluster_dns && !cluster_dns.is_empty() {
-        let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
-        let cluster_searches = if options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
-            vec![format!("{namespace}.search.{domain}")]
+        let server_search = format!("{namespace}.search.{domain}");
+        let mut cluster_searches = if has_option(spec, SERVER_SEARCH) {
+            vec![server_search.clone()]
         } else {
             vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()]
         };
+
+        // A wildcard in a later domain would capture every outside name, so cluster DNS tries the bare name in
+        // between. A lower `ndots` would instead end musl's search for `db.shop`, and send that name to the Internet.
+        let mut own_searches = spec.dns_config.iter().flat_map(|config| config.searches.iter().flatten());
+        if prefers_bare_names(pod, spec) && (!host.searches.is_empty() || own_searches.next().is_some()) {
+            cluster_searches.push(server_search);
+        }
+
         ResolvConf {
             nameservers: cluster_dns.to_vec(),
             searches: cluster_searches.into_iter().chain(host.searches.iter().cloned()).collect(),
@@ -253,7 +271,12 @@ pub fn resolver(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_json::json;
+    use skiff_json::{Value, json};
+
+    fn resolver_of(labels: Value, spec: &Value, host: &ResolvConf) -> ResolvConf {
+        let pod = json!({"metadata": {"namespace": "n", "labels": labels}, "spec": spec});
+        resolver(&skiff_json::from_value(pod).unwrap(), &["10.43.0.10".into()], "cluster.local", host)
+    }
 
     #[test]
     fn resolv_conf_follows_the_dns_policy() {
@@ -277,20 +300,31 @@ mod tests {
             ),
         ] {
             spec["containers"] = json!([]);
-            let spec: PodSpec = skiff_json::from_value(spec).unwrap();
-            assert_eq!(
-                resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text(),
-                expected,
-                "{spec:?}"
-            );
+            assert_eq!(resolver_of(json!({}), &spec, &host).text(), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn services_and_builds_try_a_bare_name_before_other_domains() {
+        let service = json!({PROJECT_LABEL: "shop"});
+        let build = json!({"containers": [{"name": "build", "image": IDLE_IMAGE}]});
+
+        for (labels, spec, host, expected) in [
+            (&service, json!({}), "search lan", "n.search.cluster.local lan"),
+            (&json!({}), build, "search lan", "n.search.cluster.local lan"),
+            (&service, json!({"dnsConfig": {"searches": ["corp"]}}), "", "n.search.cluster.local corp"),
+            (&service, json!({"dnsConfig": {"options": [{"name": "ndots", "value": "3"}]}}), "search lan", "lan"),
+            (&service, json!({}), "", ""),
+        ] {
+            let searches = resolver_of(labels.clone(), &spec, &ResolvConf::parse(host)).searches;
+            assert_eq!(searches[3..].join(" "), expected, "{spec}");
         }
     }
 
     #[test]
     fn a_pod_reaches_the_hosts_loopback_resolver_through_cluster_dns() {
         let host = ResolvConf::parse("nameserver 127.0.0.1\nsearch lan\n");
-        let spec = PodSpec { dns_policy: Some("Default".into()), ..PodSpec::default() };
-        let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text();
+        let text = resolver_of(json!({}), &json!({"dnsPolicy": "Default"}), &host).text();
 
         assert_eq!(text, "nameserver 10.43.0.10\nsearch lan\n");
     }
@@ -328,7 +362,7 @@ mod tests {
 
     #[test]
     fn hostname_and_hosts_file_follow_the_pod_spec() {
-        let check = |pod: skiff_json::Value, expected_name: &str, expected_line: &str| {
+        let check = |pod: Value, expected_name: &str, expected_line: &str| {
             let pod: Pod = skiff_json::from_value(pod).unwrap();
             let name = hostname(&pod, "node");
             assert_eq!(name, expected_name);
@@ -366,8 +400,8 @@ mod tests {
         let host = "nameserver fe80::1%eth0\nsearch lan. # home\noptions ndots:1 edns0\noptions ndots:2";
 
         for (host_network, server) in [(Some(true), "fe80::1%eth0"), (None, "10.43.0.10")] {
-            let spec = PodSpec { dns_policy: Some("Default".into()), host_network, ..PodSpec::default() };
-            let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &ResolvConf::parse(host)).text();
+            let spec = json!({"dnsPolicy": "Default", "hostNetwork": host_network});
+            let text = resolver_of(json!({}), &spec, &ResolvConf::parse(host)).text();
             assert_eq!(text, format!("nameserver {server}\nsearch lan\noptions edns0 ndots:2\n"));
         }
     }
