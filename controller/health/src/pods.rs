@@ -135,7 +135,7 @@ impl<'o> PodRules<'o> {
         let key = &pod.identity.key;
         let next_step = match trouble {
             _ if self.absent.contains_key(node) => format!("bring {node} back"),
-            Some(Trouble::Crashing { .. } | Trouble::Resting) | None if lack.is_none() => {
+            Some(Trouble::Crashing { start_error: None, .. } | Trouble::Resting) | None if lack.is_none() => {
                 format!("read its logs: `skiff logs -n {} {} --all --tail 50`", key.namespace, key.name)
             }
             _ => format!("read its events: `skiff describe pod -n {} {}`", key.namespace, key.name),
@@ -215,7 +215,10 @@ pub(crate) fn describe(trouble: &Trouble) -> String {
         Trouble::Unschedulable { message } => format!("fits on no node: {message}"),
         Trouble::Resting => "has finished a run, and waits for the next".into(),
         Trouble::Preparing { message } => format!("has not started: {message}"),
-        Trouble::Blocked { container, message } => format!("cannot start its container {container}: {message}"),
+        Trouble::Blocked { container, message }
+        | Trouble::Crashing { container, start_error: Some(message), stable_at: None, .. } => {
+            format!("cannot start its container {container}: {message}")
+        }
         Trouble::Crashing { container, exit_code, is_out_of_memory, restarts, .. } => {
             let end =
                 if *is_out_of_memory { "ran out of memory".into() } else { format!("exited with code {exit_code}") };

@@ -362,6 +362,12 @@ fn a_deploy_needs_a_person_only_if_it_fails_or_takes_too_long() {
     check(|world| world.redeploy(&unready()), &starting);
     check(|world| world.redeploy(&crashing()), &ALL_DOWN);
 
+    let mut unstarted = crashing();
+    unstarted["containerStatuses"][0]["lastState"]["terminated"] =
+        json!({"exitCode": 128, "reason": "StartError", "message": "no such file"});
+    let report = check(|world| world.redeploy(&unstarted), &ALL_DOWN);
+    assert!(report.problems[0].evidence[0].contains("cannot start its container web: no such file"), "{report:?}");
+
     let never_ready = |world: &mut World| {
         world.redeploy(&unready());
         world.wait(121);

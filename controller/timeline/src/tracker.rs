@@ -96,6 +96,9 @@ fn failure_of(pod: &Pod) -> Option<String> {
             let reason: String = message.chars().take_while(char::is_ascii_alphanumeric).collect();
             format!("container {container} cannot start ({reason})")
         }
+        Trouble::Crashing { container, start_error: Some(_), .. } => {
+            format!("container {container} cannot start (StartError)")
+        }
         Trouble::Crashing { container, is_out_of_memory: true, .. } => {
             format!("container {container} ran out of memory")
         }

@@ -32,6 +32,8 @@ pub enum Trouble {
         container: String,
         exit_code: i32,
         is_out_of_memory: bool,
+        /// Why its program never ran, in which case it has no log.
+        start_error: Option<String>,
         restarts: i32,
         /// If it runs again, the time from which it counts as stable.
         stable_at: Option<Timestamp>,
@@ -51,6 +53,7 @@ pub(crate) struct StateJson {
 pub(crate) struct Terminated {
     pub exit_code: i32,
     reason: String,
+    message: String,
     #[serde(deserialize_with = "time")]
     started_at: Option<Timestamp>,
     #[serde(deserialize_with = "time")]
@@ -107,6 +110,7 @@ impl Trouble {
             container: name.into(),
             exit_code: exit.exit_code,
             is_out_of_memory: exit.is_out_of_memory(),
+            start_error: (exit.reason == "StartError").then(|| shorten(&exit.message)),
             restarts,
             stable_at,
         };

@@ -159,11 +159,12 @@ impl PodActor {
             message,
             started_ms: exited.started_ms,
             finished_ms: exited.finished_ms,
+            hook_failure: None,
         }
     }
 
-    pub(super) async fn ended(&mut self, name: &str, exit: Exit) {
-        self.live.remove(name);
+    pub(super) async fn ended(&mut self, name: &str, mut exit: Exit) {
+        exit.hook_failure = self.live.remove(name).and_then(|tasks| tasks.hook_failure);
         let restart_count = self.seen(name).restarts;
         let will_restart = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
             && !stays_exited(self.pod(), name, exit.code, restart_count);
@@ -315,7 +316,9 @@ impl PodActor {
                 if let Some(cause) = started.hook_failure {
                     let grace =
                         self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-                    self.kill(name, grace.max(0) as u64, Some(RestartReason::FailedHook(cause))).await;
+                    let reason = RestartReason::FailedHook(cause);
+                    self.live.entry(name.to_owned()).or_default().hook_failure = Some(reason.to_string());
+                    self.kill(name, grace.max(0) as u64, Some(reason)).await;
                 }
             }
             Err(StartError::Image { reason, message }) => {

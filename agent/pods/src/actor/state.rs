@@ -70,6 +70,8 @@ pub(super) struct ContainerTasks {
     pub(super) probes: Option<AbortOnDropHandle<()>>,
     pub(super) kill: Option<(AbortOnDropHandle<()>, u64)>,
     pub(super) cancel: CancellationToken,
+    /// The failure of the post-start hook, for which the instance is being stopped.
+    pub(super) hook_failure: Option<String>,
 }
 
 /// The worker for one pod.

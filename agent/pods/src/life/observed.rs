@@ -208,6 +208,16 @@ pub struct Exit {
     pub message: String,
     pub started_ms: u64,
     pub finished_ms: u64,
+    /// The node stopped the instance because its post-start hook failed in this way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook_failure: Option<String>,
+}
+
+impl Exit {
+    /// Why the instance did not start, which its log cannot show.
+    pub fn start_error(&self) -> Option<&str> {
+        if self.reason == "StartError" { Some(&self.message) } else { self.hook_failure.as_deref() }
+    }
 }
 
 impl ContainerObserved {

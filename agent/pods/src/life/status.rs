@@ -224,7 +224,7 @@ fn container_status(
     // During backoff, the last state is the latest exit.
     let crash_loop_exit = observed.exit().filter(|exit| will_restart(exit.code) && observed.backoff.wait_ms > 0);
     let state = match (crash_loop_exit, &observed.stage) {
-        (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, observed.backoff.wait_ms)),
+        (Some(exit), _) => waiting("CrashLoopBackOff", &back_off(id, container, observed.backoff.wait_ms, exit)),
         (None, stage) => container_state(uid, stage, has_init),
     };
 
@@ -279,10 +279,12 @@ fn waiting(reason: &str, message: &str) -> ContainerState {
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-fn back_off(id: &PodIdentity, container: &Container, wait_ms: u64) -> String {
+/// The kubelet's message, followed by the cause if the container did not start.
+fn back_off(id: &PodIdentity, container: &Container, wait_ms: u64, exit: &Exit) -> String {
     let wait = format_wait(std::time::Duration::from_millis(wait_ms));
     let pod = format!("{}_{}({})", id.name, id.namespace, id.uid);
-    format!("back-off {wait} restarting failed container={} pod={pod}", container.name)
+    let cause = exit.start_error().map(|error| format!(": {error}")).unwrap_or_default();
+    format!("back-off {wait} restarting failed container={} pod={pod}{cause}", container.name)
 }
 
 fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {

@@ -139,6 +139,12 @@ fn a_job_succeeds_and_fails() -> Result<(), Failed> {
 fn crashes_back_off() -> Result<(), Failed> {
     with(async |node| {
         node.apply("crash", json!({"spec": {"containers": [sh("echo attempt; exit 1")]}}));
+        let missing = json!({"name": "main", "image": IMAGE, "command": ["no-such-program"]});
+        node.apply("command", json!({"spec": {"containers": [missing]}}));
+        let mut hooked = sh("sleep 100");
+        hooked["lifecycle"] = json!({"postStart": {"exec": {"command": ["false"]}}});
+        node.apply("hook", json!({"spec": {"terminationGracePeriodSeconds": 0, "containers": [hooked]}}));
+
         node.until("a back-off shows", |reports| {
             let status =
                 reports.statuses.get("crash").and_then(|status| status.container_statuses.clone()).unwrap_or_default();
@@ -151,6 +157,15 @@ fn crashes_back_off() -> Result<(), Failed> {
             })
         })
         .await?;
+
+        for (name, cause) in [("command", "no-such-program"), ("hook", "FailedPostStartHook")] {
+            node.until("the back-off names the cause", |reports| {
+                let containers = reports.statuses.get(name).and_then(|status| status.container_statuses.clone());
+                let mut waits = containers.into_iter().flatten().filter_map(|status| status.state?.waiting?.message);
+                waits.any(|message| message.starts_with("back-off ") && message.contains(cause))
+            })
+            .await?;
+        }
 
         node.assert_event("BackOff", "Back-off restarting failed container main")?;
         equal(node.log("crash", "main", true).await?.as_str(), "attempt\n")

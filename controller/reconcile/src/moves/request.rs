@@ -47,10 +47,12 @@ pub(crate) fn age(pod: &Pod, now: Timestamp) -> SignedDuration {
 pub fn failure(pod: &Pod, now: Timestamp, start_max: SignedDuration) -> Option<String> {
     let age = age(pod, now);
     match pod.trouble.as_deref().filter(|trouble| age >= TROUBLE_MAX && !trouble.is_over(now)) {
+        Some(Trouble::Blocked { message, .. } | Trouble::Crashing { start_error: Some(message), .. }) => {
+            Some(format!("cannot start: {message}"))
+        }
         Some(Trouble::Crashing { container, exit_code, .. }) => {
             Some(format!("crashes: the container {container} exits with {exit_code}"))
         }
-        Some(Trouble::Blocked { message, .. }) => Some(format!("cannot start: {message}")),
         _ => (age >= start_max).then(|| format!("is not ready after {} s", start_max.as_secs())),
     }
 }
