@@ -110,6 +110,7 @@ pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
+pub use storage::local_storage::StorageUsage;
 pub use streams::directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use streams::logs::{LogRange, stream as read_log};
 pub use streams::relay::{ExecStream, Output};

@@ -1,11 +1,14 @@
 //! Pod network and disk usage for the kubelet Summary API and volume metrics. It requires directory walks and CSI
 //! calls, so it is not part of the samples sent with heartbeats.
 
+use super::disk_cache::{DiskCache, Measurement};
+use super::summary::time;
 use skiff_daemon::metrics::{family, labels};
 use skiff_json::{Value, json};
 use skiff_pods::{DiskUsage, PodDirectory, PodSnapshot, claim_of};
 use skiff_volumes::{VolumeStats, VolumeUsage};
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 /// A volume's field in the summary, its metric, and its value.
 type VolumeMetric = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
@@ -55,7 +58,9 @@ pub fn metrics(volumes: &[VolumeStats]) -> String {
 }
 
 /// Adds network and disk usage to each pod of a summary.
-pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]) -> Value {
+pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats], cache: &mut DiskCache) -> Value {
+    cache.expire(Instant::now());
+
     let node_fs = summary["node"]["fs"].clone();
     for entry in summary["pods"].as_array_mut().into_iter().flatten() {
         let [namespace, name, uid] =
@@ -66,7 +71,9 @@ pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]
             entry["network"] = network(&table);
             entry["network"]["time"] = node_fs["time"].clone();
         }
-        disks(entry, &pod, &node_fs, volumes);
+        if let Some(measurement) = cache.get(&pod.uid, || pod.disk_usage()) {
+            disks(entry, &pod, measurement, &node_fs, volumes);
+        }
     }
     summary
 }
@@ -85,10 +92,11 @@ fn network(table: &str) -> Value {
 }
 
 /// `node_fs` holds the stats of the filesystem that stores the pod's files.
-fn disks(entry: &mut Value, pod: &PodSnapshot, node_fs: &Value, volumes: &[VolumeStats]) {
-    let Some(usage) = pod.disk_usage() else { return };
+fn disks(entry: &mut Value, pod: &PodSnapshot, measurement: &Measurement, node_fs: &Value, volumes: &[VolumeStats]) {
+    let usage = &measurement.usage;
     let fs_stats = |used: DiskUsage| {
         let mut stats = node_fs.clone();
+        stats["time"] = time(measurement.at_ms);
         stats["usedBytes"] = used.bytes.into();
         stats["inodesUsed"] = used.inodes.into();
         stats

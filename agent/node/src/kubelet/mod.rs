@@ -12,6 +12,7 @@
 
 mod auth;
 mod cadvisor;
+mod disk_cache;
 mod io;
 mod listener;
 pub mod merged_logs;
@@ -78,6 +79,7 @@ struct Inner {
     mounts: Option<Arc<VolumeManager>>,
     settings: Value,
     rates: CpuRates,
+    disk_cache: Arc<tokio::sync::Mutex<disk_cache::DiskCache>>,
     /// The node's client certificate and that of the listener.
     certificates: OnceLock<[ReloadableCert; 2]>,
 }
@@ -143,6 +145,7 @@ impl Kubelet {
             mounts,
             settings,
             rates,
+            disk_cache: Arc::default(),
             certificates: OnceLock::new(),
         }))
     }
@@ -264,12 +267,8 @@ async fn stats(
     let volumes = kubelet.volumes().await;
     // Allow one walk at a time. It continues after its client disconnects, on a blocking thread that pod startup also
     // needs.
-    static DISK_WALK_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let guard = DISK_WALK_LOCK.lock().await;
-    let walk = move || {
-        let _guard = guard;
-        io::complete(summary, &kubelet.0.pods, &volumes)
-    };
+    let mut cache = kubelet.0.disk_cache.clone().lock_owned().await;
+    let walk = move || io::complete(summary, &kubelet.0.pods, &volumes, &mut cache);
 
     let completed = tokio::task::spawn_blocking(walk).await;
     let summary = completed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;

@@ -53,7 +53,7 @@ impl CpuRates {
     }
 }
 
-fn time(ms: u64) -> Value {
+pub fn time(ms: u64) -> Value {
     let timestamp = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default()).unwrap_or_default();
     json!(skiff_types::meta::format_time(timestamp))
 }
