@@ -20,6 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(300);
 /// A retry waits for this multiple of the attempt's duration. A backup pauses pods, and an upload only uses the link.
 const BACKUP_BACKOFF: u32 = 20;
 const UPLOAD_BACKOFF: u32 = 2;
+/// A retry also waits for this fraction of the time for which attempts have failed.
+const OUTAGE_DIVISOR: u32 = 2;
 /// Each additional backup expires an older one, so a flapping fault gets only a few.
 const CATCH_UPS_MAX: u32 = 2;
 
@@ -49,6 +51,7 @@ struct Attempts {
     is_repaired: bool,
     catch_ups: u32,
     retry_delay: Duration,
+    failing_since: Option<Instant>,
 }
 
 impl Attempts {
@@ -100,6 +103,17 @@ impl Attempts {
         self.save_error.clone().or_else(|| self.upload_error.clone())
     }
 
+    /// Lengthens the retry delay while a fault lasts.
+    fn back_off(&mut self, now: Instant) {
+        if self.error().is_none() {
+            self.failing_since = None;
+            return;
+        }
+
+        let outage = now - *self.failing_since.get_or_insert(now);
+        self.retry_delay = self.retry_delay.max(outage / OUTAGE_DIVISOR);
+    }
+
     fn should_catch_up(&self) -> bool {
         self.is_repaired && self.catch_ups < CATCH_UPS_MAX
     }
@@ -138,6 +152,7 @@ async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
             attempts.upload(server).await;
         }
 
+        attempts.back_off(Instant::now());
         tasks::report(attempts.error().map_or(Ok(()), Err));
         next = update_status(server, started_at, interval, &attempts).await;
 
@@ -210,6 +225,22 @@ async fn report_overdue(server: &ServerState) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retries_become_rarer_while_a_bucket_is_down() {
+        let start = Instant::now();
+        let mut attempts = Attempts::default();
+
+        for (at_seconds, has_failed, delay_seconds) in
+            [(0, true, 10), (10, true, 10), (100, true, 50), (4000, true, 300), (4300, false, 300), (4600, true, 10)]
+        {
+            attempts.retry_delay = Duration::ZERO;
+            attempts.upload_error = has_failed.then(|| "connection refused".into());
+            attempts.back_off(start + Duration::from_secs(at_seconds));
+
+            assert_eq!(attempts.delay(SignedDuration::from_hours(1)).as_secs(), delay_seconds, "at {at_seconds} s");
+        }
+    }
 
     #[test]
     fn a_repair_after_a_manual_backup_is_caught_up_with_despite_the_limit() {
