@@ -6,7 +6,7 @@ use crate::ledger::{Incident, Ledger};
 use crate::limit::{self, TENANTS};
 use crate::topic::{self, Fault};
 use jiff::SignedDuration;
-use skiff_health::{Report, Severity, Subject};
+use skiff_health::{Report, Severity, Subject, SubjectKind};
 use skiff_routes::alerts::{Message, Status};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,9 +111,15 @@ pub fn ending_key(cause: Option<&String>, scope: &str) -> String {
 fn announce(ledger: &mut Ledger, report: &Report, mut group: Group<'_>, receivers: &BTreeSet<String>) {
     sort(&mut group.faults);
     let Some(first) = group.faults.first() else { return };
-    let cause = (!group.is_digest).then(|| first.root.clone());
 
-    let mut members = BTreeMap::from([(first.root.clone(), Severity::Warning)]);
+    // An outage can outlast a fault that was too short for a message. The message then names the outage, so the end of
+    // that fault must not resolve it. Backups differ: their shared reason never has a problem of its own.
+    let is_orphan = first.topic != first.root && first.root_subject.kind != SubjectKind::Backups;
+    let (root, subject) =
+        if is_orphan { (&first.topic, &first.problem.subject) } else { (&first.root, first.root_subject) };
+    let cause = (!group.is_digest).then(|| root.clone());
+
+    let mut members = BTreeMap::from([(root.clone(), Severity::Warning)]);
     for fault in group.faults.iter().take(MEMBERS_MAX) {
         let severity = members.entry(fault.topic.clone()).or_insert(Severity::Warning);
         *severity = fault.problem.severity.max(*severity);
@@ -129,7 +135,7 @@ fn announce(ledger: &mut Ledger, report: &Report, mut group: Group<'_>, receiver
         status: Status::Firing,
         is_worse: false,
         severity: group.faults.iter().map(|fault| fault.problem.severity).max().unwrap_or(Severity::Warning),
-        subject: first.root_subject.clone(),
+        subject: subject.clone(),
         kind: first.problem.kind,
         problems: Vec::new(),
         omitted: 0,

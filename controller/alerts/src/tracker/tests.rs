@@ -135,6 +135,18 @@ fn consequences_that_stay_become_one_incident() {
 }
 
 #[test]
+fn an_outage_that_outlasts_a_short_loss_of_its_machine_is_resolved_only_at_its_own_end() {
+    let mut server = Server::new("s1");
+    let down = workload("shop", 0, Critical);
+    let consequence = caused_by(&lost("a"), down.clone());
+
+    assert_eq!(server.run(10, &[lost("a"), consequence.clone()]), NOTHING);
+    assert_eq!(server.run(30, &[consequence]), ["Critical Deployment shop/w0 (1)"]);
+    assert_eq!(server.run(600, &[down]), NOTHING);
+    assert_eq!(server.run(30, &[]), ["Resolved Deployment shop/w0 (1)"]);
+}
+
+#[test]
 fn machines_that_fail_together_are_one_incident_and_hide_no_later_one() {
     let mut server = Server { has_quorum: false, ..Server::new("s1") };
     server.run(20, &[lost("s2"), lost("s3"), no_quorum()]);
