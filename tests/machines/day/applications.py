@@ -30,6 +30,11 @@ REPORT_SCHEDULE="* * * * *"
 """
 
 
+def is_service(pod: Any) -> bool:
+    """The other pods of a project are those of its jobs and migrations."""
+    return all(owner["kind"] != "Job" for owner in pod["metadata"].get("ownerReferences", []))
+
+
 class Project:
     """A copy of a project's folder on the laptop."""
 

@@ -4,15 +4,16 @@ import json
 import time
 import uuid
 
-from day.applications import NOTES, SHOP, Project
+from day.applications import NOTES, SHOP, Project, is_service
 from day.day import Day, Event
 from day.observations import Period, Rest
 from day.visitors import read_notes
-from harness.bench import is_ready, wait_until
+from harness.bench import close_kept_connections, is_ready, wait_until
 
 # This is below the proxy's idle timeout, so the connections stay open.
 REST_SECONDS = 8
 PATIENCE_SECONDS = 180
+_RESTART_PROBLEMS = frozenset({"ServerDown", "QuorumAtRisk", "NodeNotReady", "NotObserved"})
 
 
 def _wait_until_settled(day: Day, project: Project) -> None:
@@ -20,8 +21,7 @@ def _wait_until_settled(day: Day, project: Project) -> None:
 
     def is_settled() -> bool:
         pods = day.production.cluster.get(f"/api/v1/namespaces/{project.name}/pods")["items"]
-        services = [pod for pod in pods if pod["metadata"]["ownerReferences"][0]["kind"] != "Job"]
-        return all(is_ready(pod) and "deletionTimestamp" not in pod["metadata"] for pod in services)
+        return all(is_ready(pod) and "deletionTimestamp" not in pod["metadata"] for pod in filter(is_service, pods))
 
     wait_until(f"the old pods of {project.name} are gone", is_settled, PATIENCE_SECONDS, pause=0.5)
 
@@ -94,6 +94,9 @@ def _lock_a_table(day: Day) -> None:
 
 def _rest(day: Day) -> None:
     with day.crowd.paused(), day.watcher.paused(), day.crowd.newcomers("idle tab", read_notes, 36, per_second=20):
+        # These are the test's own connections to the API, which would count as growth.
+        close_kept_connections()
+
         started = time.monotonic()
         before = day.watcher.processes()
         time.sleep(REST_SECONDS)
@@ -128,8 +131,6 @@ def restart_server(name: str) -> Event:
 
     return Event(f"restart of {name}", run, frozenset({f"{name}/server"}), _RESTART_PROBLEMS)
 
-
-_RESTART_PROBLEMS = frozenset({"ServerDown", "QuorumAtRisk", "NodeNotReady", "NotObserved"})
 
 DEPLOY_NOTES = Event("deploy of notes", _deploy_notes, frozenset({"notes/web", "notes/office", "notes/worker"}))
 MIGRATE_SHOP = Event("deploy of the shop with a migration", _migrate_shop, frozenset({"shop/web", "shop/worker"}))

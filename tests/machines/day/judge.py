@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from day.figures import highest_figures
 from day.observations import Action, Observations, Period, Sample
 
-# These are for the unoptimized build. None depends on the speed of the host, except through CPU time.
+# Each is several times what the unoptimized build needs on a busy host, and far below what a spin or a leak reaches.
 LIMITS = {
     "proxy: CPU time per request, ms": 6,
     "proxy: CPU time at rest, ms per second": 20,
@@ -15,19 +15,19 @@ LIMITS = {
     "proxy: growth of memory, MiB": 30,
     "proxy: peak descriptors": 2000,
     "proxy: growth of descriptors": 60,
-    "server: CPU time per request, ms": 30,
-    "server: CPU time at rest, ms per second": 150,
-    "server: peak memory, MiB": 300,
+    "server: CPU time per request, ms": 20,
+    "server: CPU time at rest, ms per second": 120,
+    "server: peak memory, MiB": 150,
     "server: growth of memory, MiB": 60,
     "server: peak descriptors": 500,
     "server: growth of descriptors": 40,
-    "helper: CPU time per request, ms": 3,
+    "helper: CPU time per request, ms": 1,
     "helper: CPU time at rest, ms per second": 30,
-    "helper: peak memory, MiB": 100,
+    "helper: peak memory, MiB": 20,
     "helper: growth of memory, MiB": 5,
     "helper: peak descriptors": 500,
     "helper: growth of descriptors": 20,
-    "log lines per minute": 200,
+    "log lines per minute": 100,
     "log lines in a rest": 30,
 }
 PROTOCOLS = {"HTTP/1.1", "HTTP/2", "WebSocket"}

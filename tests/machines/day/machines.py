@@ -100,6 +100,9 @@ class Production:
 
         self.cluster = InstalledCluster(bench, server_flags=ca.flags, kind=SmallMachine)
         self.servers: list[SmallMachine] = self.cluster.servers
+        capacities = [node["status"]["capacity"] for node in self.cluster.get("/api/v1/nodes")["items"]]
+        assert {(one["cpu"], one["memory"]) for one in capacities} == {("1", "2Gi")}, capacities
+
         self.addresses = [server.address for server in self.servers]
         dns.update(*(f"update add *.{dns.zone} 60 A {address}" for address in self.addresses))
 

@@ -73,7 +73,8 @@ class Sample:
 
     period: Period
     processes: tuple[Process, ...]
-    # The runs of each service's containers, each as the pod's name and its restart count.
+    # The pods of each service, such as shop/web. Those that have restarted in place are also under shop/web/crashes, so
+    # a deploy does not excuse them.
     containers: dict[str, frozenset[str]] | None
     problems: tuple[Problem, ...] | None
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from day.figures import highest_figures
 from day.judge import LIMITS
-from day.observations import Observations
+from day.observations import Observations, Problem
 
 _FAULTS_SHOWN = 15
 
@@ -52,8 +52,13 @@ def timeline(seen: Observations) -> Iterator[str]:
     for request in seen.requests:
         if request.error:
             entries.append((request.period.end, f"FAILED {request.description}: {request.error}"))
+
+    listed: set[Problem] = set()
     for sample in seen.samples:
-        entries += [(sample.period.end, f"STATUS {problem}") for problem in sample.problems or ()]
+        if sample.problems is not None:
+            entries += [(sample.period.end, f"LISTED {problem}") for problem in set(sample.problems) - listed]
+            entries += [(sample.period.end, f"CLEARED {problem}") for problem in listed - set(sample.problems)]
+            listed = set(sample.problems)
 
     for time, text in sorted(entries, key=lambda entry: entry[0]):
         yield f"{time - seen.period.start:9.3f} {text}"

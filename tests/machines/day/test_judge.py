@@ -97,6 +97,7 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("events", "backup failed: no space", lambda seen: seen.actions.append(Action(CALM, "backup", error="no space"))),
     ("restarts", "notes/db changed", in_samples(30, with_run("notes/db", "db again"))),
     ("restarts", "notes/web changed", in_samples(50, with_run("notes/web", "newer"))),
+    ("restarts", "notes/web/crashes changed", in_samples(30, with_run("notes/web/crashes", "new: 1"))),
     ("restarts", "s1/proxy changed", in_last_sample("proxy", pid=9)),
     ("restarts", "s1/server changed", in_last_sample("server", pid=9)),
     ("database_logs", "signal 9", logged("LOG:  server process (PID 80) was terminated by signal 9: Killed")),

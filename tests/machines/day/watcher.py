@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
+from typing import Any
 
+from day.applications import is_service
 from day.machines import Production, SmallMachine
 from day.observations import Line, Observations, Period, Problem, Process, Sample
 from harness.bench import BINARY, CommandFailed
@@ -39,6 +41,17 @@ def _process(machine: str, pid: int, arguments: list[str]) -> Process | None:
     memory_kib = sum(map(int, re.findall(r"Pss_Anon: +(\d+)", (folder / "smaps_rollup").read_text())))
     descriptors = len(os.listdir(folder / "fd"))
     return Process(machine, role, pid, (user_ticks + system_ticks) / _TICKS_PER_SECOND, memory_kib / 1024, descriptors)
+
+
+def _runs(pods: list[Any]) -> dict[str, frozenset[str]]:
+    runs = collections.defaultdict(set)
+    for pod in filter(is_service, pods):
+        metadata = pod["metadata"]
+        service = f"{metadata['namespace']}/{metadata['labels']['compose.skiff.dev/service']}"
+        runs[service].add(metadata["name"])
+        if restarts := sum(status["restartCount"] for status in pod["status"].get("containerStatuses", [])):
+            runs[f"{service}/crashes"].add(f"{metadata['name']}: {restarts}")
+    return {subject: frozenset(found) for subject, found in runs.items()}
 
 
 def _journal(machine: SmallMachine) -> Iterator[Line]:
@@ -107,14 +120,7 @@ class Watcher:
             except (OSError, HTTPException):
                 continue
 
-            runs = collections.defaultdict(set)
-            for pod in pods["items"]:
-                metadata = pod["metadata"]
-                if all(owner["kind"] != "Job" for owner in metadata.get("ownerReferences", [])):
-                    restarts = sum(status["restartCount"] for status in pod["status"].get("containerStatuses", []))
-                    service = f"{metadata['namespace']}/{metadata['labels']['compose.skiff.dev/service']}"
-                    runs[service].add(f"{metadata['name']} after {restarts} restarts")
-            return {service: frozenset(found) for service, found in runs.items()}
+            return _runs(pods["items"])
         return None
 
     def _problems(self) -> tuple[Problem, ...] | None:

@@ -22,7 +22,7 @@ from typing import Any
 _UTILITIES = "sh cat chmod chown dirname env expr find grep id install ls mkdir rm sed setpriv sleep tar tr uname"
 _COMMON = (*(f"bin/{name}" for name in _UTILITIES.split()), "etc/passwd", "etc/group", "etc/nsswitch.conf", "tmp")
 _PYTHON = ("usr/bin/python3", "usr/lib/python3.*")
-# No visitor needs these, and together they are a third of the rest.
+# No visitor needs these.
 _EXCLUDED = (
     "*/wp-includes/js/dist/*[!n].js",
     "*/wp-includes/js/tinymce",
