@@ -152,7 +152,9 @@ fn spawn_pod_tasks(
     tasks
         .with(pods.streams().clone())
         .spawn("ceph-pod-restarts", move |pods| storage::restart_broken_pods(agent, pods));
-    tasks.with(pods.streams().clone()).spawn("health", move |pods| health::run(agent, pods));
+    tasks
+        .with((pods.streams().clone(), history.clone()))
+        .spawn("health", move |(pods, history)| health::run(agent, pods, history));
     tasks.with(history.clone()).spawn("history", History::record);
     api.spawn("usage", move |kubelet| kubelet::report_usage(kubelet, link, history.clone()));
     api.spawn("streams", move |kubelet| streams::serve(agent, kubelet, admin.clone()));

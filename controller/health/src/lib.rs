@@ -29,6 +29,7 @@ mod planned;
 mod pods;
 mod policies;
 pub mod probes;
+mod processes;
 mod resolvers;
 mod risks;
 mod schedules;
@@ -91,6 +92,7 @@ fn evaluate_machines<'o>(seen: &'o Observations, report: &mut Report, findings: 
     clear_text::evaluate(seen, findings);
     clocks::evaluate(seen, findings);
     resolvers::evaluate(seen, findings);
+    processes::evaluate(seen, findings);
     for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
         findings.add(problem.clone());
     }

@@ -11,6 +11,9 @@ pub mod placement;
 pub mod planned;
 pub mod probe;
 mod problem;
+pub mod process;
+#[cfg(target_os = "linux")]
+pub mod process_monitor;
 pub mod prospect;
 pub mod received;
 mod report;

@@ -4,6 +4,7 @@
 use crate::Problem;
 use crate::disk::{DiskHealth, Space};
 use crate::placement::Placement;
+use crate::process::BusyProcess;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_base::redact::redact;
@@ -33,6 +34,7 @@ pub struct NodeHealth {
     /// `None` from an older agent.
     pub placement: Option<Placement>,
     pub failing_tasks: Vec<FailingTask>,
+    pub busy_processes: Vec<BusyProcess>,
     /// Faults of the host or the agent, each with its next step.
     pub faults: Vec<String>,
     pub bypassed_denials: Vec<BypassedDenial>,
@@ -138,6 +140,7 @@ pub struct ServerHealth {
     /// The nodes from which it receives no heartbeats.
     pub silent_nodes: Vec<String>,
     pub failing_tasks: Vec<FailingTask>,
+    pub busy_processes: Vec<BusyProcess>,
     /// Where it differs from the cluster's settings, each with its next step.
     pub settings: Vec<String>,
     /// The problems that only this server can evaluate: of its alerts and images and, on the leader, of storage.

@@ -145,6 +145,7 @@ pub enum Kind {
     DataOutsideVolumes,
     AlertsFailing,
     TaskFailing,
+    ProcessBusy,
     RebootStopped,
     RebootSkipped,
     /// `skiff status` or `skiff doctor` has found it by itself. No server lists it.

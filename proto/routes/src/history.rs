@@ -2,6 +2,7 @@
 
 use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
+use skiff_health::process::Role;
 use skiff_health::{Severity, Subject};
 use std::collections::BTreeMap;
 
@@ -31,6 +32,9 @@ pub struct Filter {
     pub name: String,
     /// Selects machines instead of sites and workloads.
     pub machines: bool,
+    /// With `machines`, selects Skiff's own processes on them instead. COMPAT(0.5): that release returns the machines.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub processes: bool,
     pub since_seconds: Option<u64>,
     pub step_seconds: Option<u64>,
 }
@@ -91,13 +95,23 @@ impl Window {
     }
 }
 
-/// Identifies a series. A machine has no namespace, and only a site has a Service.
+/// Identifies a series. A machine has no namespace, and a workload has no Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
     pub namespace: String,
     pub name: String,
-    /// Empty for a rule without a backend, such as a redirect.
+    /// Empty for a rule without a backend, such as a redirect. On a machine, it names one of Skiff's processes.
     pub service: Option<String>,
+}
+
+impl Key {
+    pub fn of_process(machine: &str, role: Role) -> Key {
+        Key { namespace: String::new(), name: machine.into(), service: Some(role.name().into()) }
+    }
+
+    pub fn process(&self) -> Option<&str> {
+        self.service.as_deref().filter(|_| self.namespace.is_empty())
+    }
 }
 
 /// The measurements of one series during some time.
@@ -207,8 +221,9 @@ pub struct NodeQuery {
 
 impl NodeQuery {
     pub fn selects(&self, key: &Key, counts: &Counts) -> bool {
-        let Filter { namespace, name, machines, .. } = &self.filter;
+        let Filter { namespace, name, machines, processes, .. } = &self.filter;
         *machines == key.namespace.is_empty()
+            && *processes == key.process().is_some()
             && (namespace.is_empty() || *namespace == key.namespace)
             && (name.is_empty() || *name == key.name)
             && counts.seen >= self.not_before
@@ -233,6 +248,8 @@ pub struct Report {
     pub sites: Vec<Series<Traffic>>,
     pub workloads: Vec<Series<Usage>>,
     pub machines: Vec<Series<Usage>>,
+    /// Each has the name of its machine.
+    pub processes: Vec<Series<ProcessUsage>>,
     /// Oldest first.
     pub problems: Vec<PastProblem>,
     /// The nodes whose part is missing, each with the reason.
@@ -245,6 +262,9 @@ pub struct Series<T> {
     pub name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub service: String,
+    /// `server`, `agent`, `data-plane`, or `pod-helper` for all of those together.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub process: String,
     /// Over all steps that are known.
     pub total: T,
     /// One for each step; `None` is a gap.
@@ -271,6 +291,16 @@ pub struct Usage {
     /// The peak.
     pub memory_bytes: u64,
     pub restarts: u64,
+    pub incomplete: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProcessUsage {
+    /// The average.
+    pub cpu_cores: f64,
+    /// The peak of the resident memory, without the binary.
+    pub memory_bytes: u64,
     pub incomplete: bool,
 }
 

@@ -188,6 +188,11 @@ impl DataPlane {
         json.and_then(|json| skiff_json::from_slice(json).ok()).unwrap_or_default()
     }
 
+    /// The number of HTTP responses of the current process, as of its last status.
+    pub(super) fn response_count(&self) -> u64 {
+        self.0.status.borrow().iter().flat_map(|status| &status.responses).sum()
+    }
+
     pub(super) fn resolver_outages(&self) -> Vec<String> {
         self.0.status.borrow().iter().flat_map(|status| &status.resolver_outages).cloned().collect()
     }

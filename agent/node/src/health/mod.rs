@@ -7,10 +7,12 @@ mod listeners;
 mod paths;
 mod port_reports;
 pub mod probes;
+mod processes;
 mod volumes;
 
 use crate::context::Agent;
 use crate::diagnostics;
+use crate::history::History;
 use crate::network::placement;
 use futures_util::FutureExt as _;
 use latest::publish;
@@ -22,10 +24,12 @@ use skiff_health::disk_monitor::DiskMonitor;
 use skiff_health::observed::{
     BypassedDenial, ClosedPort, ENTRIES_MAX, FailingTask, INTERVAL, NodeHealth, UnavailableImage, VolumeSpace,
 };
+use skiff_health::process::BusyProcess;
 use skiff_network::firewall::{Admission, Bypass};
 use skiff_objects::ingress;
 use skiff_pods::PodDirectory;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -47,11 +51,12 @@ struct Latest {
     unreachable: watch::Sender<Vec<String>>,
     volumes: watch::Sender<Vec<VolumeSpace>>,
     faults: watch::Sender<Vec<String>>,
+    busy_processes: watch::Sender<Vec<BusyProcess>>,
     unavailable_images: watch::Sender<Vec<UnavailableImage>>,
 }
 
 /// Each measurement has its own loop, so that one which hangs on a disk or a path delays no report.
-pub async fn run(agent: &'static Agent, pods: PodDirectory) -> TaskResult {
+pub async fn run(agent: &'static Agent, pods: PodDirectory, history: Arc<History>) -> TaskResult {
     let latest = Latest::default();
 
     let Err(error) = tokio::select! {
@@ -59,6 +64,7 @@ pub async fn run(agent: &'static Agent, pods: PodDirectory) -> TaskResult {
         stopped = check_listeners(agent, pods.clone(), &latest) => stopped,
         stopped = paths::monitor(agent, &latest.unreachable) => stopped,
         stopped = images::monitor(agent, &latest.unavailable_images) => stopped,
+        stopped = processes::monitor(agent, &history, &latest.busy_processes) => stopped,
         stopped = check_slowly(agent, &pods, &latest) => stopped,
     };
     Err(error)
@@ -93,6 +99,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             unreachable: unreachable.borrow_and_update().clone(),
             placement: Some(placement::of(agent)),
             failing_tasks: truncate_entries(&failing_tasks),
+            busy_processes: truncate_entries(&latest.busy_processes.borrow()),
             faults: truncate_entries(&latest.faults.borrow()),
             blocked_ports: ingress_ports(agent, Admission::Closed),
             limited_ports: ingress_ports(agent, Admission::Limited),

@@ -33,6 +33,9 @@ struct StoredFrame {
     nodes: u64,
     #[prost(message, repeated, tag = "5")]
     rows: Vec<Row>,
+    /// COMPAT(0.5): after a rollback, that release would take these for sites if they were among the other rows.
+    #[prost(message, repeated, tag = "6")]
+    process_rows: Vec<Row>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,8 +92,11 @@ impl Frame {
 
     pub fn into_bytes(self) -> io::Result<Vec<u8>> {
         let Coverage { traffic_ms, usage_ms, nodes } = self.coverage;
-        let rows = self.series.into_iter().map(Row::new).collect();
-        let stored = StoredFrame { start: self.start, traffic_ms, usage_ms, nodes, rows };
+        let mut stored = StoredFrame { start: self.start, traffic_ms, usage_ms, nodes, ..StoredFrame::default() };
+        for (key, counts) in self.series {
+            let rows = if key.process().is_some() { &mut stored.process_rows } else { &mut stored.rows };
+            rows.push(Row::new((key, counts)));
+        }
 
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(3));
         encoder.write_all(&stored.encode_to_vec())?;
@@ -111,10 +117,11 @@ impl Frame {
 
         let mut message = Vec::new();
         GzDecoder::new(compressed).take(DECODED_BYTES_MAX).read_to_end(&mut message).ok()?;
-        let StoredFrame { start, traffic_ms, usage_ms, nodes, rows } = StoredFrame::decode(message.as_slice()).ok()?;
+        let StoredFrame { start, traffic_ms, usage_ms, nodes, rows, process_rows } =
+            StoredFrame::decode(message.as_slice()).ok()?;
 
         *bytes = rest;
-        let series = rows.into_iter().map(Row::into_series).collect();
+        let series = rows.into_iter().chain(process_rows).map(Row::into_series).collect();
         Some(Frame { start, coverage: Coverage { traffic_ms, usage_ms, nodes }, series })
     }
 }

@@ -18,8 +18,11 @@ use axum::{Json, Router};
 use frame::Frame;
 use http::StatusCode;
 use skiff_daemon::tasks::{self, TaskResult};
+use skiff_health::process::Role;
+use skiff_health::process_monitor::Usage;
 use skiff_ingress::Reading;
 use skiff_routes::history::{Coverage, MINUTE, NODE_PATH, NodeQuery, NodeReport};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -68,6 +71,12 @@ impl History {
 
     pub fn observe(&self, at_ms: u64, machine: Sample, pods: Vec<Sample>) {
         self.tracker.lock().observe(at_ms, machine, pods, &mut self.current.lock());
+    }
+
+    /// Adds what Skiff's own processes have used during `interval`.
+    pub fn observe_processes(&self, interval: Duration, used: BTreeMap<Role, Usage>) {
+        let series = usage::of_processes(&self.agent.options.node, now(), interval, used);
+        self.current.lock().merge(Coverage::default(), series);
     }
 
     /// Stores each minute when it ends.

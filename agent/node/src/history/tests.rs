@@ -4,11 +4,14 @@ use super::frame::Frame;
 use super::store::{self, Writer};
 use super::usage::{Sample, Tracker, workload_name};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use prost::Message as _;
+use skiff_health::process::Role;
 use skiff_json::json;
 use skiff_routes::history::{Counts, Coverage, DAY, Filter, HOUR, Key, MINUTE, NodeQuery, NodeReport, QUARTER, WEEK};
 use skiff_types::compose::SERVICE_LABEL;
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -77,6 +80,37 @@ fn minutes_are_written_in_batches_and_read_once() {
     let now = START + 8 * MINUTE;
     let overtaken = store::read(dir.path(), &query("shop", now, HOUR, MINUTE), &unwritten, Frame::at(now));
     assert_eq!(restarts(&overtaken.unwrap()), 5, "a write during a query counts nothing twice");
+}
+
+#[test]
+fn processes_are_stored_apart_and_returned_only_on_request() {
+    let dir = skiff_test_support::temp_dir("history");
+    let process = Key::of_process("a1", Role::DataPlane);
+    let mut minute = Frame::at(START);
+    minute.merge(Coverage::default(), [key("", "a1"), process.clone()].map(|key| (key, Counts::default())));
+
+    // Release 0.5 reads only the rows of field 5.
+    #[derive(prost::Message)]
+    struct ReleasedFrame {
+        #[prost(bytes = "vec", repeated, tag = "5")]
+        rows: Vec<Vec<u8>>,
+    }
+    let mut message = Vec::new();
+    flate2::bufread::GzDecoder::new(&minute.clone().into_bytes().unwrap()[4..]).read_to_end(&mut message).unwrap();
+    assert_eq!(ReleasedFrame::decode(message.as_slice()).unwrap().rows.len(), 1);
+
+    let mut writer = Writer::new(dir.path().into());
+    writer.append(minute).unwrap();
+    writer.flush().unwrap();
+
+    let now = START + MINUTE;
+    for (machines, processes, expected) in
+        [(true, true, vec![process]), (true, false, vec![key("", "a1")]), (false, true, vec![]), (false, false, vec![])]
+    {
+        let query = NodeQuery { filter: Filter { machines, processes, ..Filter::default() }, now, not_before: 0 };
+        let report = store::read(dir.path(), &query, &[], Frame::at(now)).unwrap();
+        assert_eq!(report.series.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]

@@ -2,9 +2,12 @@
 
 use super::frame::Frame;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_health::process::Role;
+use skiff_health::process_monitor::Usage;
 use skiff_routes::history::{Counts, Coverage, Key};
 use skiff_types::compose::SERVICE_LABEL;
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 /// A longer time between two samples is a pause or a step of the clock, and becomes a gap.
 const INTERVAL_MS_MAX: u64 = 60_000;
@@ -77,6 +80,19 @@ impl Tracker {
             ..Counts::default()
         }
     }
+}
+
+/// The series of Skiff's own processes on a node. They share the gaps of the machine's series.
+pub fn of_processes(node: &str, now: Duration, interval: Duration, used: BTreeMap<Role, Usage>) -> Vec<(Key, Counts)> {
+    if interval > Duration::from_millis(INTERVAL_MS_MAX) {
+        return Vec::new();
+    }
+
+    let series = used.into_iter().map(|(role, Usage { cpu, memory_bytes })| {
+        let counts = Counts { cpu_us: cpu.as_micros() as u64, memory_bytes, seen: now.as_secs(), ..Counts::default() };
+        (Key::of_process(node, role), counts)
+    });
+    series.collect()
 }
 
 /// The name that a pod shares with its replicas and successors. Nodes receive neither ReplicaSets nor Jobs.

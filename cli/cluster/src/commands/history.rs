@@ -1,4 +1,4 @@
-//! `skiff history`: prints the past requests of sites, and the past usage of workloads and machines.
+//! `skiff history`: prints the past requests of sites, and the past usage of workloads, machines and Skiff.
 
 use anyhow::bail;
 use jiff::Timestamp;
@@ -9,7 +9,7 @@ use skiff_console::print::JsonArgs;
 use skiff_console::table::Table;
 use skiff_console::units::{binary_bytes, precise_duration};
 use skiff_operations::connection::ClusterArgs;
-use skiff_routes::history::{Filter, REPORT, Report, Series, Traffic, Usage};
+use skiff_routes::history::{Filter, ProcessUsage, REPORT, Report, Series, Traffic, Usage};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         namespace: options.cluster.namespace.clone().unwrap_or_default(),
         name: options.name.as_deref().map(without_url).unwrap_or_default().to_owned(),
         machines: options.machines,
+        processes: false,
         since_seconds: Some(options.since.as_secs()),
         step_seconds: options.step.map(|step| step.as_secs()),
     };
@@ -49,10 +50,20 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         filter.namespace.clone_from(&api.namespace);
         response = api.request(&REPORT, &filter).await;
     }
-    let report = match response {
+    let mut report = match response {
         Err(Error::NotFound(_)) => bail!("this server records no history; upgrade it with `skiff upgrade`"),
         response => response?,
     };
+
+    // This is a query of its own, so that it cannot make the other one too large.
+    if options.cluster.namespace.is_none() {
+        let of_processes = Filter { namespace: String::new(), machines: true, processes: true, ..filter.clone() };
+        match api.request(&REPORT, &of_processes).await {
+            Ok(found) => report.processes = found.processes,
+            Err(Error::Forbidden(_)) => {}
+            Err(error) => eprintln!("warning: Skiff's own processes are left out: {}", error.to_string().one_line()),
+        }
+    }
 
     for (node, reason) in &report.missing {
         eprintln!("warning: the history of {} is missing: {}", node.one_line(), reason.one_line());
@@ -60,6 +71,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if report.sites.is_empty()
         && report.workloads.is_empty()
         && report.machines.is_empty()
+        && report.processes.is_empty()
         && report.problems.is_empty()
     {
         eprintln!("Nothing that matches is recorded for this period. `skiff history --since 7d` lists the names.");
@@ -102,9 +114,21 @@ impl Point for Usage {
     const COLUMNS: &'static [&'static str] = &["CPU", "PEAK MEMORY", "RESTARTS", "NOTE"];
 
     fn cells(&self) -> Vec<String> {
-        let cpu = format!("{:.0}m", self.cpu_cores * 1000.0);
+        let cpu = millicores(self.cpu_cores);
         vec![cpu, binary_bytes(self.memory_bytes), self.restarts.to_string(), note(self.incomplete)]
     }
+}
+
+impl Point for ProcessUsage {
+    const COLUMNS: &'static [&'static str] = &["CPU", "PEAK MEMORY", "NOTE"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![millicores(self.cpu_cores), binary_bytes(self.memory_bytes), note(self.incomplete)]
+    }
+}
+
+fn millicores(cores: f64) -> String {
+    format!("{:.0}m", cores * 1000.0)
 }
 
 fn time(seconds: u64, zone: &TimeZone) -> String {
@@ -113,7 +137,11 @@ fn time(seconds: u64, zone: &TimeZone) -> String {
 }
 
 fn title<T>(series: &Series<T>) -> String {
-    let Series { namespace, name, service, .. } = series;
+    let Series { namespace, name, service, process, .. } = series;
+    if !process.is_empty() {
+        return format!("{process} on {name}");
+    }
+
     let name = if namespace.is_empty() { name.clone() } else { format!("{name} in {namespace}") };
     if service.is_empty() { name } else { format!("{name} ({})", service.trim_end_matches("--site")) }
 }
@@ -152,16 +180,18 @@ fn steps<T: Point>(series: &Series<T>, times: &[u64], zone: &TimeZone) -> String
 }
 
 fn text(report: &Report, has_steps: bool, zone: &TimeZone) -> String {
-    let Report { times, sites, workloads, machines, problems, .. } = report;
+    let Report { times, sites, workloads, machines, processes, problems, .. } = report;
     let mut sections: Vec<String> = Vec::new();
 
     if has_steps {
         sections.extend(sites.iter().map(|series| steps(series, times, zone)));
         sections.extend(workloads.iter().chain(machines).map(|series| steps(series, times, zone)));
+        sections.extend(processes.iter().map(|series| steps(series, times, zone)));
     } else {
         sections.extend(totals("SITE", sites));
         sections.extend(totals("WORKLOAD", workloads));
         sections.extend(totals("MACHINE", machines));
+        sections.extend(totals("SKIFF PROCESS", processes));
     }
 
     if !problems.is_empty() {

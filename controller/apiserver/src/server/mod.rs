@@ -206,6 +206,11 @@ impl ApiServer {
         custom_metrics::fetch_all(&self.state.aggregator, &client, queries).await;
     }
 
+    /// The number of requests that have received a response.
+    pub fn completed_requests(&self) -> u64 {
+        self.state.metrics.completed.get()
+    }
+
     /// Clears the cached HPA metrics, so that a new leader fetches them again.
     pub fn clear_custom_metrics(&self) {
         self.state.aggregator.query_results.write().clear();

@@ -2,6 +2,7 @@
 
 use super::*;
 use skiff_health::observed::UnavailableImage;
+use skiff_health::process::BusyProcess;
 use skiff_health::prospect::Prospect;
 
 const AT_RISK: [&str; 1] = ["Warning WorkloadAtRisk Deployment shop/web"];
@@ -163,6 +164,22 @@ fn nodes_with_a_dead_resolver_share_one_problem() {
 
     let report = check(fail, &["Warning ResolverFailing Cluster"]);
     assert_eq!(report.problems[0].evidence.len(), 1);
+}
+
+#[test]
+fn a_busy_process_is_named_with_its_machine_and_its_remedy() {
+    let busy = |process: &str| vec![BusyProcess { process: process.into(), pid: 7, ..BusyProcess::default() }];
+
+    for (process, remedy) in [("data-plane", "`kill 7` on a1"), ("pod-helper", "`ps 7`"), ("agent", "restart Skiff")] {
+        let spin = |world: &mut World| world.report("a1", |health| health.busy_processes = busy(process));
+        let problem = &check(spin, &["Warning ProcessBusy Machine a1"]).problems[0];
+
+        assert_eq!(problem.summary, format!("Skiff's {process} process stays busy without work on a1"));
+        assert!(problem.next_step.contains(remedy), "{}", problem.next_step);
+    }
+
+    let spin = |world: &mut World| world.server("s2", |health| health.busy_processes = busy("server"));
+    check(spin, &["Warning ProcessBusy Machine s2"]);
 }
 
 #[test]

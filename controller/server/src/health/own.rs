@@ -1,11 +1,14 @@
 //! This server's measurements of itself, for its own list of problems and for those of the other servers.
 
 use crate::{ServerState, dns};
+use anyhow::Context as _;
 use jiff::Timestamp;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::disk_monitor::DiskMonitor;
 use skiff_health::observed::{ENTRIES_MAX, FailingTask, INTERVAL, ServerHealth};
+use skiff_health::process::Role;
+use skiff_health::process_monitor::{self, ProcessMonitor};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_health_controller::{SILENCE, storage};
@@ -20,6 +23,17 @@ pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
     loop {
         server.health_inputs.own.disk.send_replace(monitor.sample().await);
         next_round(INTERVAL).await;
+    }
+}
+
+pub async fn monitor_process(server: Arc<ServerState>) -> TaskResult {
+    let mut monitor = ProcessMonitor::new(Role::Server, std::process::id() as i32);
+    loop {
+        let requests = server.api.get().map_or(0, |api| api.completed_requests());
+        monitor.sample(requests).context("reading this process's counters in /proc")?;
+        server.health_inputs.own.busy.send_replace(monitor.verdict());
+
+        next_round(process_monitor::INTERVAL).await;
     }
 }
 
@@ -56,6 +70,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
         disks: Vec::from_iter(disk),
         silent_nodes: silent.cloned().collect(),
         failing_tasks: FailingTask::among("server", &tasks::statuses()),
+        busy_processes: Vec::from_iter(measurements.busy.borrow().clone()),
         settings: measurements.settings.borrow().clone(),
         problems,
         failed_orders: measurements

@@ -3,7 +3,7 @@
 //! A point is zero only if every node of that time has observed the whole step.
 
 use skiff_routes::history::{
-    Counts, InvalidQuery, Key, NodeReport, POINTS_MAX, Report, Series, Traffic, Usage, Window,
+    Counts, InvalidQuery, Key, NodeReport, POINTS_MAX, ProcessUsage, Report, Series, Traffic, Usage, Window,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub struct Merger {
     observers: Vec<Observers>,
     /// Here, `cpu_us` is per second, because the nodes have observed for different times.
     series: BTreeMap<Key, BTreeMap<usize, Counts>>,
-    /// The complete steps of each machine, which depend on no other.
+    /// The complete steps of each machine and process, which depend on no other.
     machine_steps: BTreeMap<Key, BTreeSet<usize>>,
     missing: BTreeMap<String, String>,
 }
@@ -63,7 +63,10 @@ impl Merger {
 
         for (key, points) in report.series {
             if key.namespace.is_empty() {
-                self.machine_steps.insert(key.clone(), usage_steps.clone());
+                // A process has no record of the time before its node was upgraded, although the node has observed it.
+                let mut steps = usage_steps.clone();
+                steps.retain(|index| key.process().is_none() || points.contains_key(index));
+                self.machine_steps.insert(key.clone(), steps);
             }
 
             let sums = self.series.entry(key).or_default();
@@ -85,7 +88,9 @@ impl Merger {
         let mut report = Report { times, step_seconds: self.window.step, ..Report::default() };
 
         for (key, points) in &self.series {
-            if key.service.is_some() {
+            if key.process().is_some() {
+                report.processes.push(self.present(key, points, process_usage));
+            } else if key.service.is_some() {
                 report.sites.push(self.present(key, points, traffic));
             } else if key.namespace.is_empty() {
                 report.machines.push(self.present(key, points, usage));
@@ -127,10 +132,12 @@ impl Merger {
 
         total.cpu_us /= points.iter().flatten().count().max(1) as u64;
         let Key { namespace, name, service } = key.clone();
+        let (service, process) = if key.process().is_some() { (None, service) } else { (service, None) };
         Series {
             namespace,
             name,
             service: service.unwrap_or_default(),
+            process: process.unwrap_or_default(),
             total: convert(&total, !is_total_complete),
             points,
         }
@@ -151,6 +158,11 @@ fn traffic(counts: &Counts, incomplete: bool) -> Traffic {
 fn usage(counts: &Counts, incomplete: bool) -> Usage {
     let cpu_cores = counts.cpu_us as f64 / 1e6;
     Usage { cpu_cores, memory_bytes: counts.memory_bytes, restarts: counts.restarts, incomplete }
+}
+
+fn process_usage(counts: &Counts, incomplete: bool) -> ProcessUsage {
+    let Usage { cpu_cores, memory_bytes, .. } = usage(counts, incomplete);
+    ProcessUsage { cpu_cores, memory_bytes, incomplete }
 }
 
 #[cfg(test)]
@@ -212,5 +224,20 @@ mod tests {
 
         let expected = Usage { cpu_cores: 1.0, memory_bytes: 20, restarts: 2, incomplete: false };
         assert_eq!(merger.finish().workloads[0].total, expected);
+    }
+
+    #[test]
+    fn a_process_has_a_gap_where_its_node_recorded_only_the_machine() {
+        let agent = Key::of_process("a1", skiff_health::process::Role::Agent);
+        let measured = Counts { cpu_us: 30_000_000, memory_bytes: 10, ..Counts::default() };
+
+        for (counts, expected) in [(None, None), (Some(measured), Some(0.5))] {
+            let mut merger = merger();
+            merger.include(node(&agent, 60_000, 1, counts)).unwrap();
+
+            let series = merger.finish().processes.remove(0);
+            assert_eq!((series.name.as_str(), series.process.as_str()), ("a1", "agent"));
+            assert_eq!(series.points[0].as_ref().map(|point| point.cpu_cores), expected);
+        }
     }
 }

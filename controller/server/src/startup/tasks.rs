@@ -39,6 +39,7 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
 
     tasks.spawn("health", health::run);
     tasks.spawn("health-disk", health::own::monitor_disk);
+    tasks.spawn("health-process", health::own::monitor_process);
     tasks.spawn("health-peers", health::peers::run);
     tasks.spawn("health-probes", health::probes::run);
     tasks.spawn("health-prospects", health::prospects::run);

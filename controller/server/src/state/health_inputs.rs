@@ -3,6 +3,7 @@
 use skiff_health::disk::DiskHealth;
 use skiff_health::observed::{FailedOrder, ServerHealth};
 use skiff_health::probe::Records;
+use skiff_health::process::BusyProcess;
 use skiff_health::prospect::Prospects;
 use skiff_health::received::Received;
 use skiff_health_controller::probes::Plan;
@@ -31,6 +32,8 @@ pub struct Inputs {
 #[derive(Default)]
 pub struct Measurements {
     pub disk: watch::Sender<Option<DiskHealth>>,
+    /// Set while this process is busy without work.
+    pub busy: watch::Sender<Option<BusyProcess>>,
     /// Where this server differs from the cluster's settings.
     pub settings: watch::Sender<Vec<String>>,
     /// The images that this server could not fetch, each with the number of attempts in a row.

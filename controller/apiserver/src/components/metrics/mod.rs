@@ -27,6 +27,8 @@ pub struct Metrics {
     certificates: Histogram,
     inflight: Gauge,
     watches: Counter,
+    /// The sum of `requests`, which is costly to compute from its labels.
+    pub completed: Counter,
     verb_labels: VerbLabels,
     pub webhooks: WebhookMetrics,
 }
@@ -61,6 +63,7 @@ impl Default for Metrics {
             certificates,
             inflight,
             watches,
+            completed: Counter::default(),
             verb_labels: VerbLabels::default(),
             webhooks,
         }
@@ -163,6 +166,8 @@ impl Metrics {
 
     pub fn end(&self, verb: &str, resource: &str, code: u16, latency: Duration) {
         self.inflight.dec();
+        self.completed.inc();
+
         // Clients can make up HTTP methods.
         let verb = if VERBS.contains(&verb) { verb } else { "other" };
         let upstream = upstream_verb(verb);
