@@ -191,12 +191,10 @@ fn files_with_a_poll_function_count_its_polls() {
     let tree = Tree::read();
     let tests = tree.test_files();
     let is_product = |path: &String| path.contains("src/") && !path.starts_with("tests/") && !tests.contains(path);
-    // TEMPORARY: the proxy's tests are being written.
-    let is_exempt = |path: &str| path.starts_with("agent/ingress/");
     let has_any = |code: &str, words: [&str; 2]| words.iter().any(|word| source::words(code, word).next().is_some());
 
     let mut faults = Vec::new();
-    for file in tree.files.values().filter(|file| is_product(&file.path) && !is_exempt(&file.path)) {
+    for file in tree.files.values().filter(|file| is_product(&file.path)) {
         // Long tests are in a file of their own.
         let tests_path = format!("{}/tests.rs", file.path.trim_end_matches("/mod.rs").trim_end_matches(".rs"));
         let mut tested_in = [file].into_iter().chain(tree.files.get(&tests_path));

@@ -20,7 +20,9 @@
 //! - The regular expression work of a request is metered, because tenants write the expressions and the proxy's threads
 //!   serve everyone. See `docs/decisions/0050-work-for-tenants.md`.
 //! - A request that is not idempotent is sent at most once, because a pod that seems lost may have applied it. See
-//!   `docs/decisions/0062-holding-requests.md`.
+//!   `docs/decisions/0062-holding-requests.md`. It therefore uses no connection that the pod may be closing.
+//! - A connection that waits costs no CPU time, and an idle one holds no buffer of this crate. Most connections of real
+//!   visitors wait.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -34,9 +36,11 @@ pub mod tls;
 pub use backend::holds::hold_metrics;
 pub use backend::outcomes::Failures;
 pub use listener::leaving::Departure;
-pub use listener::limiter::ClientLimits;
+pub use listener::limiter::Crowding;
+pub use listener::limits::ClientLimits;
 pub use listener::listen::{ListenerStatus, Ports, Server};
 pub use listener::proxy_protocol::TrustedProxies;
+pub use listener::quota::SiteName;
 pub use listener::sockets::{Registration, Sockets};
 pub use request::headers::HeaderOptions;
 pub use routing::meter::{Reading, read_sites};

@@ -79,7 +79,9 @@ struct Fixture {
 
 /// Starts a proxy that routes `a.example` to these pods.
 async fn fixture(endpoints: &[SocketAddr], protocol: BackendProtocol, annotations: Value) -> Fixture {
-    bounded(endpoints, protocol, annotations, ClientLimits::default()).await
+    // Otherwise a pause of this machine would decide which connection a POST takes.
+    let limits = ClientLimits { pod_reuse_window: Duration::MAX, ..ClientLimits::default() };
+    bounded(endpoints, protocol, annotations, limits).await
 }
 
 async fn bounded(
@@ -438,46 +440,6 @@ async fn upgrade(fixture: &Fixture, host: &str) -> (TcpStream, String) {
 }
 
 #[tokio::test]
-async fn upgrades_of_one_namespace_leave_connections_for_others() {
-    let (address, _) = pod(Pod::Upgrades).await;
-    let fixture = bounded(
-        &[address],
-        BackendProtocol::Http1,
-        json!({}),
-        ClientLimits { connections: 8, ..ClientLimits::default() },
-    )
-    .await;
-
-    fixture.table.send_modify(|table| {
-        let ingresses = ["d", "e"].map(|namespace| -> Ingress {
-            let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
-            let spec = json!({"rules": [{"host": namespace}], "defaultBackend": backend});
-            skiff_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
-        });
-        let table = Arc::make_mut(table);
-        let routes = Arc::new(Routes::new(&ingresses, []));
-        for target in routes.targets() {
-            table.set_backend(
-                target,
-                Some(Backend { endpoints: vec![address], protocol: BackendProtocol::Http1, outage: None }),
-            );
-        }
-        table.routes = routes;
-    });
-
-    let mut open = Vec::new();
-    for _ in 0..10 {
-        open.push(upgrade(&fixture, "d").await);
-    }
-    assert_eq!(open.iter().map(|(_, status)| &**status).collect::<Vec<_>>(), [&["101"; 6][..], &["503"; 4]].concat());
-
-    assert_eq!(upgrade(&fixture, "e").await.1, "101");
-    drop(open);
-
-    soon(async { while upgrade(&fixture, "d").await.1 != "101" {} }).await;
-}
-
-#[tokio::test]
 async fn idle_upgraded_connection_is_closed() {
     let (address, _) = pod(Pod::Upgrades).await;
     let limits = ClientLimits { upgrade_idle_timeout: Duration::from_millis(300), ..ClientLimits::default() };
@@ -567,6 +529,45 @@ async fn only_safe_requests_are_repeated_after_a_reused_connection_closes() {
         }
 
         assert_eq!(status(&mut client).await, if is_repeated { "204" } else { "502" });
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_cannot_be_repeated_avoids_a_connection_that_has_been_idle() {
+    let limits = ClientLimits { pod_reuse_window: Duration::ZERO, ..ClientLimits::default() };
+    let no_retries = json!({"nginx.ingress.kubernetes.io/proxy-next-upstream": "off"});
+
+    for (method, extra_header, annotations, connections) in [
+        ("GET", "", json!({}), 1),
+        ("DELETE", GENERAL, json!({}), 1),
+        ("POST", "", json!({}), 3),
+        ("PATCH", GENERAL, json!({}), 3),
+        ("GET", "", no_retries, 3),
+    ] {
+        for protocol in [BackendProtocol::Http1, BackendProtocol::Http2] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let proxy = bounded(&[listener.local_addr().unwrap()], protocol, annotations.clone(), limits).await;
+            let count = Arc::new(AtomicUsize::new(0));
+            let counted = count.clone();
+            tokio::spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                    let respond = async |_| Ok::<_, std::convert::Infallible>(http::Response::new(String::new()));
+                    let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                    tokio::spawn(
+                        server.serve_connection(TokioIo::new(stream), hyper::service::service_fn(respond)).into_owned(),
+                    );
+                }
+            });
+
+            let mut client = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
+            for _ in 0..3 {
+                let request = format!("{method} / HTTP/1.1\r\nhost: a.example{extra_header}\r\n\r\n");
+                client.write_all(request.as_bytes()).await.unwrap();
+                assert_eq!(status(&mut client).await, "200");
+            }
+            assert_eq!(count.load(Ordering::SeqCst), connections, "{method} {annotations} to {protocol:?}");
+        }
     }
 }
 

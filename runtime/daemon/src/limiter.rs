@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -93,12 +92,6 @@ pub fn source_of(address: IpAddr) -> IpAddr {
 pub struct Limited<S, G> {
     pub stream: S,
     _slots: G,
-}
-
-impl<S: AsRawFd, G> AsRawFd for Limited<S, G> {
-    fn as_raw_fd(&self) -> RawFd {
-        self.stream.as_raw_fd()
-    }
 }
 
 impl<S, G> Limited<S, G> {

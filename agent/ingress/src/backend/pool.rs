@@ -1,8 +1,8 @@
 //! Backend connection pool, with power-of-two-choices load balancing.
 
 use crate::backend::holds::Holds;
-use crate::backend::http1::body::PodBody;
-use crate::backend::http1::connection::{Connection, IdleConnections, Stream};
+use crate::backend::http1::body::{PodBody, StreamGuard};
+use crate::backend::http1::connection::{Connection, IdleConnections, Reuse, Stream};
 use crate::backend::http1::exchange;
 use crate::backend::outcomes::{Failures, Outcomes};
 use crate::backend::ramp::Ramp;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Connect timeout. In-cluster pods accept immediately, so another pod is tried after this.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,11 +47,12 @@ pub const ATTEMPTS_MAX: usize = 3;
 pub type BackendConnector<'t> = Option<&'t Arc<WithId<Connector>>>;
 
 /// Connections and load counters for all backend pods.
-#[derive(Default)]
 pub struct Pool {
     /// Keyed by address and connector ID (0 for plaintext), so connections are shared only under the same TLS settings.
     pods: Mutex<HashMap<(SocketAddr, u64), Arc<PodEndpoint>>>,
     pub holds: Holds,
+    /// See [`crate::ClientLimits::pod_reuse_window`].
+    reuse_window: Duration,
 }
 
 /// One port of a backend pod.
@@ -66,7 +67,25 @@ pub struct PodEndpoint {
     /// Each thread has its own connections.
     idle: [Arc<IdleConnections>; THREADS],
     /// The HTTP/2 connection that all requests of a thread share.
-    shared: [Mutex<Option<http2::SendRequest<Upload>>>; THREADS],
+    shared: [Mutex<Option<SharedConnection>>; THREADS],
+    reuse_window: Duration,
+}
+
+#[derive(Clone)]
+struct SharedConnection {
+    sender: http2::SendRequest<Upload>,
+    /// Each open stream holds a clone.
+    streams: StreamGuard,
+    /// When its latest response began.
+    answered_at: Instant,
+}
+
+impl SharedConnection {
+    fn is_usable(&self, answered_within: Option<Duration>) -> bool {
+        let has_streams = Arc::strong_count(&self.streams) > 1;
+        let is_recent = answered_within.is_none_or(|window| self.answered_at.elapsed() < window);
+        !self.sender.is_closed() && (has_streams || is_recent)
+    }
 }
 
 /// Counts a request as in flight until dropped.
@@ -155,6 +174,10 @@ fn pick_two(endpoints: &[SocketAddr], tried: &[SocketAddr], start: [usize; 2]) -
 }
 
 impl Pool {
+    pub fn new(reuse_window: Duration) -> Pool {
+        Pool { pods: Mutex::default(), holds: Holds::default(), reuse_window }
+    }
+
     /// Picks the less busy of two random pods. This balances nearly as well as a full scan, without herding. `None` if
     /// all were tried.
     pub fn next(
@@ -169,7 +192,8 @@ impl Pool {
         let connector_id = tls.map_or(PLAINTEXT_CONNECTOR_ID, |tls| tls.id);
         let mut pods = self.pods.lock();
         let mut pod = |address| {
-            pods.entry((address, connector_id)).or_insert_with(|| Arc::new(PodEndpoint::new(address, tls))).clone()
+            let create = || Arc::new(PodEndpoint::new(address, tls, self.reuse_window));
+            pods.entry((address, connector_id)).or_insert_with(create).clone()
         };
         let first = pod(picked[0]);
         let second = (picked[1] != picked[0]).then(|| pod(picked[1]));
@@ -202,7 +226,7 @@ impl Pool {
 }
 
 impl PodEndpoint {
-    fn new(address: SocketAddr, tls: BackendConnector<'_>) -> PodEndpoint {
+    fn new(address: SocketAddr, tls: BackendConnector<'_>, reuse_window: Duration) -> PodEndpoint {
         PodEndpoint {
             address,
             outcomes: Outcomes::default(),
@@ -212,6 +236,7 @@ impl PodEndpoint {
             in_flight: AtomicUsize::new(0),
             idle: Default::default(),
             shared: Default::default(),
+            reuse_window,
         }
     }
 
@@ -240,7 +265,7 @@ impl PodEndpoint {
     async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
         let stream = timeout(limit, TcpStream::connect(self.address)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")));
-        self.reachability.record(stream.as_ref().err().map(io::Error::kind), tokio::time::Instant::now());
+        self.reachability.record(stream.as_ref().err().map(io::Error::kind), Instant::now());
         stream
     }
 
@@ -267,7 +292,8 @@ impl PodEndpoint {
         request: &mut Request<Upload>,
         protocol: BackendProtocol,
     ) -> Result<Response<PodBody>, SendError> {
-        self.send_tracked(request, protocol, &AtomicBool::new(false)).await
+        let reuse = if request.method().is_safe() { Reuse::Any } else { Reuse::Recent };
+        self.send_tracked(request, protocol, reuse, &AtomicBool::new(false)).await
     }
 
     /// As [`Self::send`], and sets `is_sent` before the first byte. Until then, a cancelled request is intact. The
@@ -276,12 +302,13 @@ impl PodEndpoint {
         &self,
         request: &mut Request<Upload>,
         protocol: BackendProtocol,
+        reuse: Reuse,
         is_sent: &AtomicBool,
     ) -> Result<Response<PodBody>, SendError> {
         if protocol == BackendProtocol::Http2 {
-            return Box::pin(self.send_http2(request, is_sent)).await;
+            return Box::pin(self.send_http2(request, reuse, is_sent)).await;
         }
-        let connection = self.http1_connection(connect_timeout(request)).await?;
+        let connection = self.http1_connection(reuse, connect_timeout(request)).await?;
         let is_reused = connection.is_reused;
         is_sent.store(true, Ordering::Relaxed);
         exchange::send(connection, request, self.idle())
@@ -294,9 +321,17 @@ impl PodEndpoint {
         &self.idle[workers::current()]
     }
 
+    fn answered_within(&self, reuse: Reuse) -> Option<Duration> {
+        (reuse == Reuse::Recent).then_some(self.reuse_window)
+    }
+
     /// A pooled or new connection.
-    pub async fn http1_connection(&self, connect_timeout: Duration) -> Result<Box<Connection>, SendError> {
-        if let Some(pooled) = self.idle().take() {
+    pub async fn http1_connection(
+        &self,
+        reuse: Reuse,
+        connect_timeout: Duration,
+    ) -> Result<Box<Connection>, SendError> {
+        if let Some(pooled) = self.idle().take(self.answered_within(reuse)) {
             return Ok(pooled);
         }
         self.idle().watch();
@@ -307,6 +342,7 @@ impl PodEndpoint {
     async fn send_http2(
         &self,
         request: &mut Request<Upload>,
+        reuse: Reuse,
         is_sent: &AtomicBool,
     ) -> Result<Response<PodBody>, SendError> {
         let not_sent = |reason| SendError::NotSent { reason };
@@ -314,13 +350,14 @@ impl PodEndpoint {
         let shared = &self.shared[workers::current()];
 
         loop {
-            let pooled = shared.lock().clone().filter(|pooled| !pooled.is_closed());
+            let pooled = shared.lock().as_ref().filter(|pooled| pooled.is_usable(self.answered_within(reuse))).cloned();
             let is_pooled = pooled.is_some();
-            let mut connection = match pooled {
+            let SharedConnection { sender: mut connection, streams, .. } = match pooled {
                 Some(pooled) => pooled,
                 None => {
                     let sender = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
-                    shared.lock().insert(sender).clone()
+                    let dialed = SharedConnection { sender, streams: Arc::default(), answered_at: Instant::now() };
+                    shared.lock().insert(dialed).clone()
                 }
             };
 
@@ -334,7 +371,13 @@ impl PodEndpoint {
             is_sent.store(true, Ordering::Relaxed);
 
             let mut error = match connection.try_send_request(outgoing).await {
-                Ok(response) => return Ok(response.map(PodBody::Http2)),
+                Ok(response) => {
+                    if let Some(pooled) = shared.lock().as_mut().filter(|pooled| Arc::ptr_eq(&pooled.streams, &streams))
+                    {
+                        pooled.answered_at = Instant::now();
+                    }
+                    return Ok(response.map(|body| PodBody::Http2 { body, _stream: streams }));
+                }
                 Err(error) => error,
             };
 

@@ -6,6 +6,7 @@
 
 use crate::backend::holds::{self, Hold, HoldOutcome};
 use crate::backend::http1::body::PodBody;
+use crate::backend::http1::connection::Reuse;
 use crate::backend::pool::{BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
 use crate::backend::ramp::Turn;
 use crate::backend::reachability::{EXIT_REPORTED_WITHIN, SILENCE_REPORTED_WITHIN};
@@ -21,8 +22,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request that takes longer starts to watch for the loss of its pod. Faster ones pay nothing for that.
-pub const WATCH_AFTER: Duration = Duration::from_millis(250);
+/// A pod that was withdrawn or reported lost has this long to respond, before the request checks on it.
+const WATCH_AFTER: Duration = Duration::from_millis(250);
 /// How often a held request tries the pods that it could not reach.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a request in flight checks a lost or replaced pod that still responds.
@@ -108,6 +109,12 @@ impl<'a> Attempts<'a> {
         repeat: Repeat,
     ) -> Attempts<'a> {
         Attempts { pool, tables, upstream, repeat, history: None }
+    }
+
+    /// The pooled connections that an attempt may use.
+    pub fn reuse(&self) -> Reuse {
+        let is_repeated = self.repeat != Repeat::Never && self.upstream.retries.after_error;
+        if is_repeated { Reuse::Any } else { Reuse::Recent }
     }
 
     /// The pod for the first attempt at a Service without an outage. Otherwise the caller needs [`Self::next_pod`].
@@ -268,6 +275,26 @@ impl<'a> Attempts<'a> {
     /// received any of the request.
     pub async fn until_lost(&self, pod: &PodEndpoint, is_sent: &AtomicBool) -> SendError {
         let mut latest = LatestBackend { tables: self.tables.clone(), service: self.upstream.service };
+        let started = Instant::now();
+
+        // An ordinary request sets no timer here. One that is earlier than all others would cost a system call.
+        let backend = latest.get();
+        if backend.endpoints.contains(&pod.address) && !backend.is_lost(pod.address) {
+            latest.changed_from(&backend).await;
+        }
+
+        Box::pin(self.watch_pod(latest, started, pod, is_sent)).await
+    }
+
+    async fn watch_pod(
+        &self,
+        mut latest: LatestBackend<'_>,
+        started: Instant,
+        pod: &PodEndpoint,
+        is_sent: &AtomicBool,
+    ) -> SendError {
+        tokio::time::sleep_until(started + WATCH_AFTER).await;
+
         let Retries { pods_max, after_error, .. } = self.upstream.retries;
         let mut is_lost = self.upstream.backend.is_lost(pod.address);
 
@@ -310,10 +337,8 @@ impl<'a> Attempts<'a> {
 
     /// Waits until the body begins, or until the loss of the pod would have been reported.
     pub async fn await_body(&self, pod: &PodEndpoint, body: &mut PodBody) -> Result<(), SendError> {
-        let loss = async {
-            tokio::time::sleep(WATCH_AFTER).await;
-            timeout(SILENCE_REPORTED_WITHIN, Box::pin(self.until_lost(pod, &AtomicBool::new(true)))).await
-        };
+        let is_sent = AtomicBool::new(true);
+        let loss = timeout(WATCH_AFTER + SILENCE_REPORTED_WITHIN, self.until_lost(pod, &is_sent));
         tokio::select! {
             biased;
             read = body.read_ahead() => read.map_err(|error| SendError::of_exchange(&error, false)),

@@ -7,10 +7,9 @@ use crate::backend::pool::{InFlightGuard, PodEndpoint};
 use crate::request::upload::{Upload, with_head_of};
 use crate::routing::table::BackendProtocol;
 use http::Request;
-use hyper::body::Body as _;
+use http_body_util::BodyExt as _;
 use skiff_routing::Mirror;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -63,7 +62,7 @@ impl Mirrors {
 
             // Drain the body so that the connection can be reused.
             let mut body = response.into_body();
-            let drain = async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+            let drain = async { while let Some(Ok(_)) = body.frame().await {} };
             let _ = timeout(MIRROR_TIMEOUT, drain).await;
         });
     }

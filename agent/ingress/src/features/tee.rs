@@ -87,6 +87,12 @@ impl TeeReceiver {
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_rests_while_the_client_sends_nothing() {
+        let (_tap, mut copied) = tee(Arc::new(Semaphore::new(1)));
+        skiff_test_support::assert_rests(std::future::poll_fn(|cx| copied.poll_frame(cx))).await;
+    }
+
     #[test]
     fn unread_copy_is_bounded_and_releases_budget() {
         let check = |shared_mib: usize, expected: usize| {

@@ -32,7 +32,11 @@ impl HeadTimer {
 
 impl Timer for HeadTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-        self.sleep_until(Instant::now() + duration)
+        self.sleep_until(self.now() + duration)
+    }
+
+    fn now(&self) -> Instant {
+        tokio::time::Instant::now().into_std()
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
@@ -51,5 +55,23 @@ impl Future for HeadTimer {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         self.state().sleep.as_mut().poll(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::count_polls;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_sleep_keeps_its_deadline_and_each_wakes_once() {
+        let started = tokio::time::Instant::now();
+        let timer = HeadTimer::new(started + Duration::from_secs(5));
+
+        for (requested, expected) in [(20, 5), (25, 25)] {
+            let sleep = timer.sleep_until(started.into_std() + Duration::from_secs(requested));
+            let polled = count_polls(Duration::from_secs(60), sleep).await;
+            assert_eq!((polled.polls, started.elapsed().as_secs()), (2, expected));
+        }
     }
 }

@@ -1,23 +1,19 @@
 //! The Ingress proxy server: binds the ports that have routes, accepts connections and drains them on shutdown. A port
 //! in use is reported and retried.
 
-use crate::backend::pool::Pool;
 use crate::backend::recheck;
-use crate::features::clients::IngressStates;
-use crate::features::mirror::Mirrors;
+use crate::listener::client_stream::ClientStream;
 use crate::listener::connection::{ConnectionHandler, HANDSHAKE_TIMEOUT};
 use crate::listener::flows::Flows;
-use crate::listener::leaving::{Departure, Leaving};
-use crate::listener::limiter::{ClientLimits, ClientStream, ConnectionLimiter};
+use crate::listener::leaving::Departure;
+use crate::listener::limiter::{Crowding, Place};
+use crate::listener::limits::ClientLimits;
 use crate::listener::proxy_protocol::{self, TrustedProxies};
-use crate::listener::quota::Quota;
 use crate::listener::sockets::Sockets;
 use crate::listener::udp::UdpPort;
-use crate::listener::workers::Workers;
 use crate::request::forwarded;
 use crate::request::headers::HeaderOptions;
 use crate::request::proxy::Proxy;
-use crate::routing::budget::Matcher;
 use crate::routing::routes::ListenPort;
 use crate::routing::site::Site;
 use crate::routing::table::Table;
@@ -32,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 /// Retry interval for a port that is in use.
@@ -63,13 +59,11 @@ pub struct Server {
     _tasks: Tasks,
     listening: watch::Receiver<ListenerStatus>,
     proxy: Arc<Proxy>,
-    limiter: ConnectionLimiter,
 }
 
 /// State shared by all ports.
 struct Shared {
     proxy: Arc<Proxy>,
-    limiter: ConnectionLimiter,
     flows: Flows,
     trusted_proxies: TrustedProxies,
     limits: ClientLimits,
@@ -96,39 +90,9 @@ impl Server {
         headers: HeaderOptions,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
-        let pool = Pool::default();
-        let https_port = ports.https;
-        let draining = watch::Sender::new(false);
-        let mirrors = Mirrors::default();
         let flows = Flows::new(limits.flows);
-        let quota = Quota::new(limits.connections);
-        let upgrade_idle_timeout = limits.upgrade_idle_timeout;
-        let response_counts = Default::default();
-        let proxy = Arc::new(Proxy {
-            table,
-            workers: Workers::default(),
-            pool,
-            mirrors,
-            quota,
-            headers,
-            matcher: Matcher::default(),
-            states: IngressStates::default(),
-            upgrade_idle_timeout,
-            https_port,
-            response_counts,
-            draining,
-            leaving: Leaving::default(),
-        });
-
-        let limiter = ConnectionLimiter::new(&limits);
-        let shared_state = Arc::new(Shared {
-            proxy: proxy.clone(),
-            limiter: limiter.clone(),
-            flows,
-            trusted_proxies,
-            limits,
-            sockets,
-        });
+        let proxy = Arc::new(Proxy::new(table, limits, headers, ports.https));
+        let shared_state = Arc::new(Shared { proxy: proxy.clone(), flows, trusted_proxies, limits, sockets });
         let (status_tx, listening) = watch::channel(ListenerStatus::default());
 
         let tasks = Tasks::new(());
@@ -137,7 +101,7 @@ impl Server {
             .spawn("ingress-listeners", move |shared| run_listeners(shared, ports, status_tx.clone()));
         tasks.with(proxy.clone()).spawn("ingress-pool", prune_pool);
         tasks.with(proxy.clone()).spawn("ingress-recheck", recheck_pods);
-        Server { _tasks: tasks, listening, proxy, limiter }
+        Server { _tasks: tasks, listening, proxy }
     }
 
     /// Stops accepting and waits until every connection has closed. HTTP/1 connections close after their next response
@@ -145,7 +109,7 @@ impl Server {
     pub async fn drain(&self) {
         self.proxy.draining.send_replace(true);
         self.proxy.draining.closed().await;
-        self.limiter.wait_empty().await;
+        self.proxy.limiter.wait_empty().await;
     }
 
     /// Closes HTTP connections to a local address between their requests, until the result is dropped.
@@ -161,6 +125,11 @@ impl Server {
     /// The pods whose latest HTTP requests have failed.
     pub fn failing_backends(&self) -> Vec<(std::net::SocketAddr, crate::Failures)> {
         self.proxy.pool.failing()
+    }
+
+    /// `None` unless the proxy has recently been at its limit of connections.
+    pub fn crowding(&self) -> Option<Crowding> {
+        self.proxy.limiter.crowding()
     }
 
     /// Response counts, indexed by the first digit of the status code.
@@ -179,6 +148,7 @@ async fn prune_pool(proxy: Arc<Proxy>) -> TaskResult {
         let current_table = table.borrow_and_update().clone();
         proxy.pool.prune(current_table.endpoints(), current_table.certificates.trust.connectors());
         proxy.matcher.prune();
+        proxy.limiter.prune();
         proxy.states.prune(current_table.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return Ok(()) },
@@ -355,16 +325,18 @@ async fn accept_loop(
         match listener.accept().await {
             Ok((stream, from)) => {
                 // Acquired after `accept`, so that idle listeners hold no slots.
-                let Some(permit) = shared_state.limiter.acquire().await else { return Ok(()) };
+                let Some(place) = shared_state.proxy.limiter.acquire().await else { return Ok(()) };
+                let activity = place.activity.clone();
                 let shared = shared_state.clone();
                 let handler = handler.clone();
                 let from = from.ip().to_canonical();
                 let stream = stream.into_std();
-                shared_state.proxy.workers.spawn(async move {
-                    if let Err(error) = admit(&shared, &handler, (stream, permit), from).await {
+                let task = shared_state.proxy.workers.spawn(async move {
+                    if let Err(error) = admit(&shared, &handler, (stream, place), from).await {
                         tracing::debug!(%from, port, %error, "client connection failed");
                     }
                 });
+                activity.set_first_task(task);
             }
             Err(error) => {
                 tasks::report_item_error(&format!("accepting a client connection: {error}"));
@@ -377,7 +349,7 @@ async fn accept_loop(
 async fn admit(
     shared_state: &Shared,
     handler: &ConnectionHandler,
-    (stream, permit): (io::Result<std::net::TcpStream>, OwnedSemaphorePermit),
+    (stream, mut place): (io::Result<std::net::TcpStream>, Place),
     mut client: IpAddr,
 ) -> io::Result<()> {
     // Registers the socket with this thread's runtime.
@@ -385,20 +357,16 @@ async fn admit(
     // Limits apply to the real client behind a load balancer.
     if (shared_state.trusted_proxies)(client) {
         let reported_client =
-            timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;
+            Box::pin(timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client))).await?;
         client = reported_client.ok_or_else(|| io::Error::other("missing PROXY protocol header"))?;
     }
 
     // A proxy in front carries the connections of many clients.
-    let slot = if forwarded::is_trusted(&shared_state.proxy.headers.forwarded_from, client) {
-        None
-    } else {
-        Some(
-            shared_state
-                .limiter
-                .admit(client)
-                .ok_or_else(|| io::Error::other("too many connections from this client"))?,
-        )
-    };
-    handler.serve(ClientStream::new(stream, (permit, slot)), client).await
+    if !forwarded::is_trusted(&shared_state.proxy.headers.forwarded_from, client) {
+        let slot = shared_state.proxy.limiter.admit_source(client);
+        place.source_slot = Some(slot.ok_or_else(|| io::Error::other("too many connections from this client"))?);
+    }
+
+    let serving = Box::pin(handler.open(ClientStream::new(stream, place), client)).await?;
+    serving.await
 }

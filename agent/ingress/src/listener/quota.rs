@@ -1,79 +1,136 @@
-//! Per-namespace quota on a node's client connections, so that one tenant's WebSockets or streams cannot lock out the
-//! others.
+//! Each site's share of a node's busy connections, so that one site's uploads, WebSockets or hanging pods cannot lock
+//! out the others.
 //!
-//! A connection is charged to the namespace of the last route that it used. A namespace may hold three times as many
-//! connections as are still free: three quarters of the total if it is alone, and never all.
+//! A connection is charged to the site of its latest request, and only while a request is in flight. An idle one needs
+//! no quota, because a full proxy closes it. The quota is a multiple of what is still free, so some room always remains.
 
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::time::Instant;
 
-const HELD_PER_FREE: usize = 3;
+/// A site that is alone gets three quarters of the capacity.
+const SITE_HELD_PER_FREE: usize = 3;
+/// A tenant can create any number of sites. Together, they get seven eighths.
+const NAMESPACE_HELD_PER_FREE: usize = 7;
 
-#[derive(Debug, Default)]
-struct Counts {
-    total: usize,
-    by_namespace: HashMap<String, usize>,
+/// A site: a host, or the route of a TCP port.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SiteName {
+    pub namespace: String,
+    pub name: String,
 }
+
+/// The busy connections of a site, of its namespace and of the node.
+#[derive(Debug)]
+pub struct SiteLoad {
+    pub site: SiteName,
+    of_site: AtomicUsize,
+    of_namespace: Arc<AtomicUsize>,
+    of_node: Arc<AtomicUsize>,
+    /// When a search for slow connections on behalf of this site last found none.
+    pub searched_at: Mutex<Option<Instant>>,
+}
+
+/// Counts one busy connection until dropped.
+#[derive(Debug)]
+pub struct Charge(Arc<SiteLoad>);
 
 pub struct Quota {
     capacity: usize,
-    counts: Arc<Mutex<Counts>>,
-}
-
-/// The quota charge of one connection, released with the last clone.
-#[derive(Debug, Clone, Default)]
-pub struct Charge(Arc<Mutex<Option<NamespaceCharge>>>);
-
-#[derive(Debug)]
-struct NamespaceCharge {
-    namespace: String,
-    counts: Arc<Mutex<Counts>>,
+    busy: Arc<AtomicUsize>,
+    sites: Mutex<BTreeMap<SiteName, Arc<SiteLoad>>>,
 }
 
 impl Quota {
     pub fn new(capacity: usize) -> Quota {
-        Quota { capacity, counts: Arc::default() }
+        Quota { capacity, busy: Arc::default(), sites: Mutex::default() }
     }
 
-    /// Charges a connection to the namespace of a route (`KIND NAMESPACE/NAME`). False if that has used up its share.
-    pub fn admit(&self, charge: &Charge, route: &str) -> bool {
-        let namespace = route.split([' ', '/']).nth(1).unwrap_or_default();
-        let mut current = charge.0.lock();
-        if current.as_ref().is_some_and(|current| current.namespace == namespace) {
-            return true;
+    /// The names come from routes and never from a request, so visitors create no entries.
+    pub fn load_of(&self, namespace: &str, name: &str) -> Arc<SiteLoad> {
+        let site = SiteName { namespace: namespace.into(), name: name.into() };
+        let mut sites = self.sites.lock();
+        if let Some(load) = sites.get(&site) {
+            return load.clone();
         }
 
-        let mut counts = self.counts.lock();
-        let free = (self.capacity + usize::from(current.is_some())).saturating_sub(counts.total);
-        if counts.by_namespace.get(namespace).copied().unwrap_or(0) >= HELD_PER_FREE * free {
-            return false;
-        }
+        let first_of_namespace = SiteName { namespace: namespace.into(), name: String::new() };
+        let sibling = sites.range(first_of_namespace..).next().filter(|(other, _)| other.namespace == namespace);
+        let load = Arc::new(SiteLoad {
+            site: site.clone(),
+            of_site: AtomicUsize::new(0),
+            of_namespace: sibling.map(|(_, load)| load.of_namespace.clone()).unwrap_or_default(),
+            of_node: self.busy.clone(),
+            searched_at: Mutex::default(),
+        });
+        sites.insert(site, load.clone());
+        load
+    }
 
-        counts.total += 1;
-        *counts.by_namespace.entry(namespace.to_owned()).or_default() += 1;
-        // Releasing the earlier charge takes the same lock.
-        drop(counts);
-        *current = Some(NamespaceCharge { namespace: namespace.to_owned(), counts: self.counts.clone() });
-        true
+    /// Whether the site may have another busy connection.
+    pub fn has_room(&self, load: &SiteLoad) -> bool {
+        let free = self.capacity.saturating_sub(self.busy.load(Ordering::Relaxed));
+        let (of_namespace, of_site) = load.busy();
+        of_site < SITE_HELD_PER_FREE * free && of_namespace < NAMESPACE_HELD_PER_FREE * free
+    }
+
+    /// Forgets the sites that have no connection.
+    pub fn prune(&self) {
+        self.sites.lock().retain(|_, load| Arc::strong_count(load) > 1);
+    }
+}
+
+impl SiteLoad {
+    /// The busy connections of the namespace and of the site.
+    pub fn busy(&self) -> (usize, usize) {
+        (self.of_namespace.load(Ordering::Relaxed), self.of_site.load(Ordering::Relaxed))
+    }
+
+    fn counters(&self) -> [&AtomicUsize; 3] {
+        [&self.of_site, &self.of_namespace, &self.of_node]
     }
 }
 
 impl Charge {
-    pub fn is_held(&self) -> bool {
-        self.0.lock().is_some()
+    pub fn new(load: Arc<SiteLoad>) -> Charge {
+        for counter in load.counters() {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        Charge(load)
     }
 }
 
-impl Drop for NamespaceCharge {
+impl Drop for Charge {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock();
-        counts.total -= 1;
-        match counts.by_namespace.get_mut(&self.namespace) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                counts.by_namespace.remove(&self.namespace);
-            }
+        for counter in self.0.counters() {
+            counter.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_site_and_each_namespace_leaves_room_for_others() {
+        let quota = Quota::new(800);
+        let mut charges = Vec::new();
+        let mut fill = |namespace: &str, name: &str| {
+            let load = quota.load_of(namespace, name);
+            while quota.has_room(&load) {
+                charges.push(Charge::new(load.clone()));
+            }
+            quota.prune();
+            load.busy().1
+        };
+
+        assert_eq!([fill("a", "shop"), fill("a", "blog"), fill("a", "wiki"), fill("b", "shop")], [600, 100, 0, 75]);
+
+        charges.clear();
+        quota.prune();
+        assert_eq!((quota.busy.load(Ordering::Relaxed), quota.sites.lock().len()), (0, 0));
     }
 }

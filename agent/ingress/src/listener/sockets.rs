@@ -95,7 +95,7 @@ fn bind(port: u16) -> io::Result<TcpListener> {
 
     socket.set_reuseaddr(true)?;
     socket.bind(unspecified)?;
-    socket.listen(1024)
+    socket.listen(4096)
 }
 
 #[cfg(test)]

@@ -6,11 +6,16 @@
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 pub const THREADS: usize = 2;
+
+/// A second thread on one core would only double the wakeups and the connections to pods.
+static USEFUL_THREADS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(THREADS, |cores| cores.get().min(THREADS)));
 
 thread_local! {
     static CURRENT: Cell<usize> = const { Cell::new(0) };
@@ -34,9 +39,9 @@ struct Worker {
 
 impl Workers {
     /// Runs a connection's task on the thread that has the fewest.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut workers = self.0.lock();
-        if workers.len() < THREADS && workers.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
+        if workers.len() < *USEFUL_THREADS && workers.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
             match Worker::start(workers.len()) {
                 Ok(worker) => workers.push(worker),
                 Err(error) => tracing::warn!(%error, "failed to start a proxy thread; using the existing ones"),
@@ -50,10 +55,11 @@ impl Workers {
 
         // Boxed, because the block would hold the large future twice.
         let task = Box::pin(task);
-        runtime.spawn(async move {
+        let task = runtime.spawn(async move {
             task.await;
             drop(load);
         });
+        task.abort_handle()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Source: RFC 9110, section 7.6.1 ("Connection"); RFC 9113, section 8.2.3 (cookies).
 
-use crate::listener::quota::Charge;
+use crate::listener::activity::Activity;
 use crate::request::forwarded::Forwarded;
 use crate::routing::routes::ListenPort;
 use crate::tls::trust::ClientCertificate;
@@ -10,6 +10,7 @@ use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, Head
 use skiff_routing::Transport;
 use skiff_types::cidr::Cidr;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The beginning of the content type of gRPC.
 pub const GRPC: &[u8] = b"application/grpc";
@@ -45,7 +46,7 @@ pub struct ClientInfo {
     /// The TLS server name (SNI).
     pub server_name: Option<String>,
     pub client_cert: ClientCertificate,
-    pub charge: Charge,
+    pub activity: Arc<Activity>,
     /// Forwarding headers, identical for every request on the connection.
     forwarded: [(HeaderName, HeaderValue); 6],
     /// The same as HTTP/1 header lines.
@@ -67,7 +68,7 @@ impl ClientInfo {
             forwarded_host: reported.host,
             server_name: self.server_name.clone(),
             client_cert: self.client_cert.clone(),
-            charge: self.charge.clone(),
+            activity: self.activity.clone(),
             ..ClientInfo::with_scheme(client, self.local, self.entry, scheme, reported.port.unwrap_or(self.port))
         }
     }
@@ -98,7 +99,7 @@ impl ClientInfo {
             forwarded_host: None,
             server_name: None,
             client_cert: ClientCertificate::default(),
-            charge: Charge::default(),
+            activity: Activity::new(),
             forwarded,
             forwarded_lines,
         }

@@ -2,7 +2,7 @@
 
 use crate::backend::http1::body::PodBody;
 use crate::backend::pool::{InFlightGuard, Pool, SendError};
-use crate::backend::upstream::{Attempts, Repeat, Upstream, WATCH_AFTER, gateway_timeout, no_ready_pods, unavailable};
+use crate::backend::upstream::{Attempts, Repeat, Upstream, gateway_timeout, no_ready_pods, unavailable};
 use crate::features::access::Check;
 use crate::features::changes::Changes;
 use crate::features::clients::IngressStates;
@@ -10,8 +10,10 @@ use crate::features::cors::CorsRequest;
 use crate::features::filters;
 use crate::features::mirror::{self, Mirrors};
 use crate::features::variables::{Variables, path_groups};
+use crate::listener::activity::Activity;
 use crate::listener::leaving::Leaving;
-use crate::listener::quota::{Charge, Quota};
+use crate::listener::limiter::ConnectionLimiter;
+use crate::listener::limits::ClientLimits;
 use crate::listener::workers::Workers;
 use crate::request::client_body::ClientBody;
 use crate::request::forwarded::Forwarded;
@@ -44,7 +46,7 @@ pub struct Proxy {
     pub workers: Workers,
     pub pool: Pool,
     pub mirrors: Mirrors,
-    pub quota: Quota,
+    pub limiter: ConnectionLimiter,
     pub matcher: Matcher,
     pub headers: HeaderOptions,
     pub states: IngressStates,
@@ -91,7 +93,7 @@ struct RouteDecision<'t> {
 /// The client's side of a protocol upgrade that the pod has yet to accept.
 struct PendingUpgrade {
     on_upgrade: OnUpgrade,
-    charge: Charge,
+    activity: Arc<Activity>,
     idle_timeout: Duration,
 }
 
@@ -134,6 +136,29 @@ impl<'t> RouteDecision<'t> {
 }
 
 impl Proxy {
+    pub fn new(
+        table: watch::Receiver<Arc<Table>>,
+        limits: ClientLimits,
+        headers: HeaderOptions,
+        https_port: Option<u16>,
+    ) -> Proxy {
+        Proxy {
+            table,
+            workers: Workers::default(),
+            pool: Pool::new(limits.pod_reuse_window),
+            mirrors: Mirrors::default(),
+            limiter: ConnectionLimiter::new(limits),
+            matcher: Matcher::default(),
+            headers,
+            states: IngressStates::default(),
+            upgrade_idle_timeout: limits.upgrade_idle_timeout,
+            https_port,
+            response_counts: Default::default(),
+            draining: watch::Sender::new(false),
+            leaving: Leaving::default(),
+        }
+    }
+
     /// Whether an HTTP/1 connection must close after its next response.
     pub fn is_closing(&self, origin: &ClientInfo) -> bool {
         *self.draining.borrow() || self.leaving.includes(origin.local)
@@ -308,8 +333,8 @@ impl Proxy {
                 "this route has an access restriction that is not enforced here; see the events of its Ingress";
             return Err(LocalReply::new(StatusCode::FORBIDDEN, message));
         }
-        if !self.quota.admit(&origin.charge, &rule.action.source) {
-            let message = "this route's namespace has too many connections on this node; try again later";
+        if !self.limiter.admit_request(&origin.activity, rule) {
+            let message = "this site has too many connections on this node; try again later";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
 
@@ -410,7 +435,7 @@ impl Proxy {
             idle_timeout = idle_timeout.max(changes.behavior.read_timeout.unwrap_or_default());
         }
         let upgrade =
-            upgrade.map(|on_upgrade| PendingUpgrade { on_upgrade, charge: origin.charge.clone(), idle_timeout });
+            upgrade.map(|on_upgrade| PendingUpgrade { on_upgrade, activity: origin.activity.clone(), idle_timeout });
         Ok(to_client_response(response, in_flight, upgrade, deadline))
     }
 
@@ -449,19 +474,13 @@ impl Proxy {
 
             let attempt = in_flight.pod.outcomes.begin();
             let result = {
-                let started = tokio::time::Instant::now();
                 let is_sent = AtomicBool::new(false);
-                let mut pending = pin!(in_flight.pod.send_tracked(request, upstream.app_protocol, &is_sent));
-                match tokio::time::timeout_at(started + WATCH_AFTER, &mut pending).await {
-                    Ok(result) => Some(result),
-                    Err(_) => {
-                        let response = progress.with_idle_timeout_since(started, options.answer_timeout, pending);
-                        tokio::select! {
-                            biased;
-                            result = response => result,
-                            error = Box::pin(attempts.until_lost(&in_flight.pod, &is_sent)) => Some(Err(error)),
-                        }
-                    }
+                let pending = in_flight.pod.send_tracked(request, upstream.app_protocol, attempts.reuse(), &is_sent);
+                let pending = pin!(pending);
+                tokio::select! {
+                    biased;
+                    result = progress.with_idle_timeout(options.answer_timeout, pending) => result,
+                    error = attempts.until_lost(&in_flight.pod, &is_sent) => Some(Err(error)),
                 }
             };
 
@@ -606,17 +625,20 @@ fn to_client_response(
     headers::to_client(response.headers_mut());
     *response.version_mut() = Version::default();
 
-    let Some((protocol, PendingUpgrade { on_upgrade, charge, idle_timeout })) = protocol.zip(client) else {
+    let Some((protocol, PendingUpgrade { on_upgrade, activity, idle_timeout })) = protocol.zip(client) else {
         return response.map(|body| ResponseBody::Streamed { body, deadline, _in_flight: in_flight, _activity: None });
     };
 
     headers::set_upgrade(response.headers_mut(), protocol);
     let (head, body) = response.into_parts();
-    tokio::spawn(async move {
+    let mut tunnel_guard = activity.begin();
+    tunnel_guard.answer();
+    let task = tokio::spawn(async move {
         if let (Ok(client), PodBody::Upgraded(pod)) = (on_upgrade.await, body) {
-            tunnel::run(TokioIo::new(client), pod.stream, pod.input.bytes, idle_timeout).await;
+            tunnel::run(TokioIo::new(client), pod.stream, pod.input, idle_timeout).await;
         }
-        drop((in_flight, charge));
+        drop((in_flight, tunnel_guard));
     });
+    activity.pass_to_task(task.abort_handle());
     Response::from_parts(head, ResponseBody::Local(None))
 }

@@ -4,11 +4,11 @@
 //! request. At the first request that needs more, the connection moves to hyper with that request unread.
 
 use crate::backend::http1::body::PodBody;
-use crate::backend::http1::connection::Input;
+use crate::backend::http1::connection::{Input, Reuse};
 use crate::backend::http1::exchange::read_head;
 use crate::backend::http1::response::Head;
 use crate::backend::pool::{CONNECT_TIMEOUT, InFlightGuard, PodEndpoint, SendError};
-use crate::backend::upstream::{Attempts, Repeat, WATCH_AFTER};
+use crate::backend::upstream::{Attempts, Repeat};
 use crate::listener::leaving::Tracked;
 use crate::request::headers::ClientInfo;
 use crate::request::proxy::{PlainRoute, Proxy, log_failure};
@@ -30,11 +30,20 @@ use tokio::time::{Instant, Sleep};
 
 /// Data up to this size is copied behind what precedes it, so that a short response is one write.
 const COPY_BYTES_MAX: usize = 8 << 10;
+/// The first size of the buffers for a request and for a response.
+const HEAD_BYTES_USUAL: usize = 2 << 10;
+
+enum Outcome {
+    StaysOpen,
+    WasLast,
+    /// The request is still in the input.
+    NeedsGeneralPath,
+}
 
 struct Client<S> {
     stream: S,
     input: Input,
-    /// Set to the earliest deadline so far, and moved only when it expires.
+    /// For the one deadline that the connection waits for at a time.
     timer: Pin<Box<Sleep>>,
 }
 
@@ -69,57 +78,68 @@ pub async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
 ) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
     let mut routable = Routable::default();
-    let mut encoded = Vec::new();
-    let mut output = Vec::new();
-    let mut is_last = false;
-    let hsts = proxy.headers.hsts_for(origin);
 
-    while !is_last {
+    loop {
         let idle_since = Instant::now();
         let deadline = idle_since + head_timeout;
-        if client.input.bytes.is_empty() {
-            let mut leaving = pin!(tracked.due(|| idle_since));
-            if poll_fn(|cx| client.poll_request(idle_since, deadline, leaving.as_mut(), cx)).await? == 0 {
-                break;
-            }
+        if client.input.bytes.is_empty() && client.read_request(deadline, tracked.due(|| idle_since)).await? == 0 {
+            break;
         }
 
-        let table = proxy.table.borrow().clone();
-        let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut encoded);
-        let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
-            let route = proxy.plain_route(&table, origin, target, &routable.request)?;
-            (request.body_length as u64 <= route.terms.body_bytes_max).then_some((request, target, route))
-        });
-        let Some((request, target, route)) = routed else {
-            return Ok(Some((client.stream, client.input, deadline)));
-        };
-
-        client.input.bytes.advance(request.length);
-        let counter = proxy.count_response();
-        let timer = route.rule.start_timer();
-        let method = routable.request.method();
-        let mut exchange = Exchange { proxy, origin, method, hsts, request, encoded: &encoded, output: &mut output };
-        let (mut response, _in_flight) = match exchange.run(&route, &mut client).await? {
-            Ok((response, in_flight)) => (response, Some(in_flight)),
-            Err(reply) => {
-                log_failure(route.to.service, target, &reply);
-                (exchange.fail(&reply), None)
-            }
-        };
-
-        is_last = exchange.request.is_last || response.status == StatusCode::SWITCHING_PROTOCOLS;
-        counter.finish(response.status);
-        if let Some(timer) = timer {
-            timer.finish(response.status);
+        // Boxed, so that an idle connection does not hold the memory of an exchange.
+        match Box::pin(relay(proxy, origin, &mut client, &mut routable)).await? {
+            Outcome::StaysOpen => {}
+            Outcome::WasLast => break,
+            Outcome::NeedsGeneralPath => return Ok(Some((client.stream, client.input, deadline))),
         }
-        // A long response must not retain an old table.
-        drop(table);
-        encoded.clear();
-        encoded.shrink_to(COPY_BYTES_MAX);
-        client.respond(&mut output, &mut response).await?;
     }
 
     client.stream.shutdown().await.map(|()| None)
+}
+
+/// Relays the request at the start of the client's input, and its response.
+async fn relay<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
+    proxy: &Proxy,
+    origin: &ClientInfo,
+    client: &mut Client<S>,
+    routable: &mut Routable,
+) -> io::Result<Outcome> {
+    let mut activity_guard = origin.activity.begin();
+    let mut encoded = Vec::with_capacity(HEAD_BYTES_USUAL);
+    let table = proxy.table.borrow().clone();
+    let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut encoded);
+    let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
+        let route = proxy.plain_route(&table, origin, target, &routable.request)?;
+        (request.body_length as u64 <= route.terms.body_bytes_max).then_some((request, target, route))
+    });
+    let Some((request, target, route)) = routed else { return Ok(Outcome::NeedsGeneralPath) };
+
+    client.input.bytes.advance(request.length);
+    let counter = proxy.count_response();
+    let timer = route.rule.start_timer();
+    let method = routable.request.method();
+    let hsts = proxy.headers.hsts_for(origin);
+    let mut output = Vec::with_capacity(HEAD_BYTES_USUAL);
+    let mut exchange = Exchange { proxy, origin, method, hsts, request, encoded: &encoded, output: &mut output };
+    let (mut response, _in_flight) = match exchange.run(&route, client).await? {
+        Ok((response, in_flight)) => (response, Some(in_flight)),
+        Err(reply) => {
+            log_failure(route.to.service, target, &reply);
+            (exchange.fail(&reply), None)
+        }
+    };
+
+    let is_last = exchange.request.is_last || response.status == StatusCode::SWITCHING_PROTOCOLS;
+    activity_guard.answer();
+    counter.finish(response.status);
+    if let Some(timer) = timer {
+        timer.finish(response.status);
+    }
+
+    // A long response must not retain an old table.
+    drop((table, encoded));
+    client.respond(&mut output, &mut response).await?;
+    Ok(if is_last { Outcome::WasLast } else { Outcome::StaysOpen })
 }
 
 impl Exchange<'_> {
@@ -143,24 +163,20 @@ impl Exchange<'_> {
 
             let attempt = in_flight.pod.outcomes.begin();
             let result = {
-                let started = Instant::now();
+                let deadline = Instant::now() + limit;
                 let is_sent = AtomicBool::new(false);
-                let mut pending = pin!(self.send(&in_flight.pod, &is_sent));
-                let mut loss = None;
+                let mut pending = pin!(self.send(&in_flight.pod, attempts.reuse(), &is_sent));
+                let mut loss = pin!(attempts.until_lost(&in_flight.pod, &is_sent));
                 poll_fn(|cx| {
                     if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
                         return Poll::Ready(io::Result::Ok(outcome));
                     }
                     client.check_open(cx)?;
 
-                    if loss.is_none() {
-                        ready!(client.poll_deadline(started + WATCH_AFTER, cx));
-                    }
-                    let loss = loss.get_or_insert_with(|| Box::pin(attempts.until_lost(&in_flight.pod, &is_sent)));
                     if let Poll::Ready(error) = loss.as_mut().poll(cx) {
                         return Poll::Ready(Ok(Err(error)));
                     }
-                    client.poll_deadline(started + limit, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
+                    client.poll_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
                 })
                 .await?
             };
@@ -187,8 +203,8 @@ impl Exchange<'_> {
         }
     }
 
-    async fn send(&mut self, pod: &PodEndpoint, is_sent: &AtomicBool) -> Result<Relayed, SendError> {
-        let mut connection = pod.http1_connection(CONNECT_TIMEOUT).await?;
+    async fn send(&mut self, pod: &PodEndpoint, reuse: Reuse, is_sent: &AtomicBool) -> Result<Relayed, SendError> {
+        let mut connection = pod.http1_connection(reuse, CONNECT_TIMEOUT).await?;
         let is_reused = connection.is_reused;
         let to_send_error = |error| SendError::of_exchange(&error, is_reused);
         is_sent.store(true, Ordering::Relaxed);
@@ -214,52 +230,40 @@ impl Exchange<'_> {
 }
 
 impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> Client<S> {
+    /// Call it with only one deadline in each poll. Two would move the timer back and forth, and wake the task forever.
     fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        // A task waits for an earlier and then a later deadline in each poll. Setting the timer back to the one that
-        // has passed would wake the task at once, forever.
-        if deadline <= Instant::now() {
-            return Poll::Ready(());
-        }
-        if deadline < self.timer.deadline() {
+        if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
         }
-        loop {
-            ready!(self.timer.as_mut().poll(cx));
-            if self.timer.deadline() >= deadline {
-                return Poll::Ready(());
-            }
-            self.timer.as_mut().reset(deadline);
-        }
+        self.timer.as_mut().poll(cx)
     }
 
     /// Reads the start of the next request. `leaving` counts as the end of the stream.
-    fn poll_request(
-        &mut self,
-        idle_since: Instant,
-        deadline: Instant,
-        leaving: Pin<&mut impl Future<Output = ()>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(read) = self.input.poll_fill(&mut self.stream, cx) {
-            return Poll::Ready(read);
-        }
+    async fn read_request(&mut self, deadline: Instant, leaving: impl Future<Output = ()>) -> io::Result<usize> {
+        let mut leaving = pin!(leaving);
+        let mut is_leaving = false;
+        poll_fn(|cx| {
+            if let Poll::Ready(read) = self.input.poll_fill_or_release(&mut self.stream, cx) {
+                return Poll::Ready(read);
+            }
 
-        // Polling `leaving` takes a lock that all connections share. A busy one is closed by its next response.
-        ready!(self.poll_deadline(deadline.min(idle_since + WATCH_AFTER), cx));
+            is_leaving = is_leaving || leaving.as_mut().poll(cx).is_ready();
+            if !is_leaving {
+                ready!(self.poll_deadline(deadline, cx));
+            }
 
-        // A request may have arrived since the runtime last asked the kernel. If so, it will wake this task.
-        if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) == Ok(1) {
-            return Poll::Pending;
-        }
-        if leaving.poll(cx).is_ready() {
-            return Poll::Ready(Ok(0));
-        }
-        self.poll_deadline(deadline, cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+            // A request may have arrived since the runtime last asked the kernel. If so, it will wake this task.
+            if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) == Ok(1) {
+                return Poll::Pending;
+            }
+            Poll::Ready(if is_leaving { Ok(0) } else { Err(io::ErrorKind::TimedOut.into()) })
+        })
+        .await
     }
 
     /// Fails if the client has disconnected, and wakes the task when it does. Reads no further than its next request.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.input.bytes.is_empty() && self.input.poll_fill(&mut self.stream, cx)? == Poll::Ready(0) {
+        if self.input.bytes.is_empty() && self.input.poll_fill_or_release(&mut self.stream, cx)? == Poll::Ready(0) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
@@ -312,29 +316,9 @@ impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> Client<S> {
         }
 
         output.extend_from_slice(if response.is_chunked { b"0\r\n\r\n" } else { b"" });
-        self.write(output, &[]).await?;
-        output.shrink_to(2 * COPY_BYTES_MAX);
-        Ok(())
+        self.write(output, &[]).await
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn an_idle_connection_does_not_close_on_a_request_that_has_just_arrived() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
-        let expired = Instant::now();
-        let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep_until(expired)) };
-        client.timer.as_mut().await;
-
-        peer.write_all(b"POST").unwrap();
-        while recv(client.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK).is_err() {}
-        let read = poll_fn(|cx| client.poll_request(expired, expired, pin!(async {}), cx)).await;
-
-        assert_eq!(read.unwrap(), 4);
-    }
-}
+mod tests;

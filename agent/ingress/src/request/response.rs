@@ -26,7 +26,8 @@ pub enum ResponseBody {
 
 impl ResponseBody {
     /// Marks the request as in flight until the body has been sent.
-    pub fn with_guard(mut self, guard: ActivityGuard) -> ResponseBody {
+    pub fn with_guard(mut self, mut guard: ActivityGuard) -> ResponseBody {
+        guard.answer();
         if let ResponseBody::Streamed { _activity: slot, .. } = &mut self {
             *slot = Some(guard);
         }
@@ -107,5 +108,27 @@ impl LocalReply {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         response.headers_mut().extend(self.headers);
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::http1::body::tests::stalled_download;
+    use crate::backend::pool::Pool;
+    use http_body_util::BodyExt as _;
+    use skiff_test_support::count_polls;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_response_wakes_only_for_its_deadline() {
+        let (body, _pod) = stalled_download();
+        let pod = Pool::new(Duration::ZERO).next(&[([127, 0, 0, 1], 1).into()], &[], None).unwrap();
+        let deadline = Some(Box::pin(tokio::time::sleep(Duration::from_secs(600))));
+        let mut body = ResponseBody::Streamed { body, deadline, _in_flight: InFlightGuard::new(pod), _activity: None };
+
+        let polled = count_polls(Duration::from_secs(3600), body.frame()).await;
+
+        assert!(matches!((polled.polls, polled.output), (2, Some(Some(Err(_))))));
     }
 }

@@ -75,18 +75,9 @@ impl Progress {
     pub async fn with_idle_timeout<T>(
         &self,
         limit: Duration,
-        response: Pin<&mut impl Future<Output = T>>,
-    ) -> Option<T> {
-        self.with_idle_timeout_since(Instant::now(), limit, response).await
-    }
-
-    /// The same, for a wait that has already begun.
-    pub async fn with_idle_timeout_since<T>(
-        &self,
-        mut since: Instant,
-        limit: Duration,
         mut response: Pin<&mut impl Future<Output = T>>,
     ) -> Option<T> {
+        let mut since = Instant::now();
         loop {
             if let Ok(response) = tokio::time::timeout_at(since + limit, &mut response).await {
                 return Some(response);
@@ -237,5 +228,23 @@ impl Body for Upload {
             Source::Client(body) if self.buffered.is_empty() => body.size_hint(),
             Source::Client(_) | Source::Copied(_) => SizeHint::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::{assert_rests, count_polls};
+    use std::pin::pin;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_upload_wakes_only_for_its_timeout() {
+        let (_tap, copied) = tee(Arc::new(Semaphore::new(1)));
+        let (mut upload, progress) = Upload::of(Source::Copied(copied), u64::MAX);
+        assert_rests(upload.buffer()).await;
+
+        let limit = Duration::from_secs(60);
+        let polled = count_polls(2 * limit, progress.with_idle_timeout(limit, pin!(upload.buffer()))).await;
+        assert!(matches!((polled.polls, polled.output), (2, Some(None))));
     }
 }

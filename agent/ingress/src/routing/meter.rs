@@ -52,6 +52,11 @@ impl Meter {
         Meter { host: Some(host), shards: OnceLock::new() }
     }
 
+    /// The rule's host, with a leading dot for a wildcard. `None` if it has none.
+    pub fn host(&self) -> Option<&str> {
+        self.host.as_deref().filter(|host| !host.is_empty())
+    }
+
     /// Starts to time a request. `owner` returns the rule's namespace and Service.
     pub fn start<'r>(&self, owner: impl FnOnce() -> (&'r str, &'r str)) -> Option<Timer> {
         let host = self.host.as_deref()?;

@@ -110,6 +110,11 @@ impl RouteRule {
         self.action.source.split([' ', '/']).nth(1).unwrap_or_default()
     }
 
+    /// The rule's host, or else its route as `KIND NAMESPACE/NAME`.
+    pub fn site_name(&self) -> &str {
+        self.meter.host().unwrap_or(&self.action.source)
+    }
+
     /// Counts a request for the rule's host and its first Service.
     pub fn start_timer(&self) -> Option<Timer> {
         self.meter.start(|| {

@@ -31,11 +31,17 @@ impl UploadTask {
     }
 }
 
+/// Counts a stream of an HTTP/2 connection for as long as it lives.
+pub type StreamGuard = Arc<()>;
+
 pub enum PodBody {
     /// It arrived with the head.
     Complete(Bytes),
     Http1(Box<Download>),
-    Http2(Incoming),
+    Http2 {
+        body: Incoming,
+        _stream: StreamGuard,
+    },
     /// The connection after a 101 response.
     Upgraded(Box<Connection>),
 }
@@ -57,6 +63,7 @@ impl PodBody {
         idle: &Arc<IdleConnections>,
         upload: Option<UploadTask>,
     ) -> PodBody {
+        connection.answered_at = tokio::time::Instant::now();
         if upload.is_none() && framing.decoder == Decoder::Length(connection.input.bytes.len() as u64) {
             let data = connection.input.bytes.split().freeze();
             if framing.is_reusable {
@@ -150,7 +157,7 @@ impl Body for PodBody {
         match &mut *self {
             PodBody::Complete(data) if !data.is_empty() => Poll::Ready(Some(Ok(Frame::data(std::mem::take(data))))),
             PodBody::Complete(_) | PodBody::Upgraded(_) => Poll::Ready(None),
-            PodBody::Http2(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            PodBody::Http2 { body, .. } => Pin::new(body).poll_frame(cx).map_err(Into::into),
             PodBody::Http1(download) => {
                 if let Some(error) = download.error.take() {
                     return Poll::Ready(Some(Err(error.into())));
@@ -171,7 +178,7 @@ impl Body for PodBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            PodBody::Http2(body) => body.is_end_stream(),
+            PodBody::Http2 { body, .. } => body.is_end_stream(),
             _ => self.size_hint().exact() == Some(0),
         }
     }
@@ -183,8 +190,34 @@ impl Body for PodBody {
                 Decoder::Length(remaining) => SizeHint::with_exact(remaining),
                 _ => SizeHint::default(),
             },
-            PodBody::Http2(body) => body.size_hint(),
+            PodBody::Http2 { body, .. } => body.size_hint(),
             PodBody::Upgraded(_) => SizeHint::with_exact(0),
         }
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use http_body_util::BodyExt as _;
+    use skiff_test_support::{assert_rests, count_polls};
+    use tokio::io::DuplexStream;
+
+    /// A body of which nothing has arrived, and the pod's end of its connection.
+    pub fn stalled_download() -> (PodBody, DuplexStream) {
+        let (near, pod) = tokio::io::duplex(8);
+        let framing = Framing { decoder: Decoder::Length(9), is_reusable: true };
+        (PodBody::http1(Connection::new(Box::new(near)), framing, &Arc::default(), None), pod)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_rests_and_yields_once_before_its_error() {
+        let (mut body, pod) = stalled_download();
+        assert_rests(body.read_ahead()).await;
+        assert_rests(body.frame()).await;
+
+        drop(pod);
+        let polled = count_polls(LINGER_IDLE, body.frame()).await;
+        assert!(matches!((polled.polls, polled.output), (2, Some(Some(Err(_))))));
     }
 }

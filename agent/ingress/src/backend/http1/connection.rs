@@ -7,13 +7,15 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 
-/// The read buffer doubles from the first size to the second while reads fill it.
+/// The read buffer doubles from the first size to the second while reads fill it. A download to a slow client holds a
+/// full one for most of its time.
 const READ_BYTES_MIN: usize = 8 << 10;
-const READ_BYTES_MAX: usize = 256 << 10;
+const READ_BYTES_MAX: usize = 32 << 10;
 /// Maximum idle connections per pod and thread, and their idle timeout.
 const IDLE_MAX: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,6 +31,18 @@ pub struct Connection {
     pub output: Vec<u8>,
     /// Whether it has been idle, so that the pod may be closing it.
     pub is_reused: bool,
+    /// When its last response began. The pod's idle timeout cannot have started earlier, but may have started long
+    /// before a slow client got the end of that response.
+    pub answered_at: Instant,
+}
+
+/// The pooled connections that a request may use.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Reuse {
+    /// The request is repeated if the pod was closing the connection.
+    Any,
+    /// Only one that the pod has used too recently to close it for being idle.
+    Recent,
 }
 
 /// A read buffer.
@@ -58,11 +72,30 @@ impl Input {
         }
         Poll::Ready(Ok(length))
     }
+
+    /// The same for a reader that may stay quiet for long. It holds no empty buffer while it waits.
+    pub fn poll_fill_or_release(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let read = self.poll_fill(reader, cx);
+        if read.is_pending() && self.bytes.is_empty() {
+            *self = Input::new();
+        }
+        read
+    }
 }
 
 impl Connection {
     pub fn new(stream: Box<dyn Stream>) -> Box<Connection> {
-        Box::new(Connection { stream, input: Input::new(), output: Vec::new(), is_reused: false })
+        Box::new(Connection {
+            stream,
+            input: Input::new(),
+            output: Vec::new(),
+            is_reused: false,
+            answered_at: Instant::now(),
+        })
     }
 
     /// Whether the pod has neither closed the connection nor sent anything. If so, `waker` is woken when it does. This
@@ -109,13 +142,15 @@ impl IdleConnections {
         }));
     }
 
-    /// Takes the most recently used connection that is still open.
-    pub fn take(&self) -> Option<Box<Connection>> {
+    /// Takes the most recently used connection that is still open, unless its last response began more than
+    /// `answered_within` ago. That one is closed, so that its replacement does not make the pool grow.
+    pub fn take(&self, answered_within: Option<Duration>) -> Option<Box<Connection>> {
         let mut state = self.state();
         loop {
             let (idle_since, mut connection) = state.connections.pop()?;
             if idle_since.elapsed() < IDLE_TIMEOUT && connection.is_quiet(Waker::noop()) {
-                return Some(connection);
+                let is_recent = answered_within.is_none_or(|window| connection.answered_at.elapsed() < window);
+                return is_recent.then_some(connection);
             }
         }
     }
@@ -146,6 +181,49 @@ impl Drop for State {
     fn drop(&mut self) {
         if let Some(watcher) = &self.watcher {
             watcher.wake_by_ref();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::assert_rests;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_reader_wakes_nothing_and_holds_no_buffer() {
+        let (mut near, _far) = tokio::io::duplex(8);
+        let mut input = Input::new();
+
+        assert_rests(poll_fn(|cx| input.poll_fill_or_release(&mut near, cx))).await;
+
+        assert_eq!(input.bytes.capacity(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_recently_answered_connection_takes_a_request_that_cannot_be_repeated() {
+        let window = Duration::from_millis(500);
+        // The times are those of the response's body, and of the pause after it.
+        for (download_ms, idle_ms, answered_within, is_taken) in [
+            (0, 499, Some(window), true),
+            (0, 500, Some(window), false),
+            (500, 0, Some(window), false),
+            (500, 59_000, None, true),
+            (0, 60_000, None, false),
+        ] {
+            let idle = Arc::new(IdleConnections::default());
+            idle.watch();
+            let (near, _pod) = tokio::io::duplex(8);
+            let connection = Connection::new(Box::new(near));
+
+            tokio::time::sleep(Duration::from_millis(download_ms)).await;
+            idle.put(connection);
+            tokio::time::sleep(Duration::from_millis(idle_ms)).await;
+
+            assert_eq!(idle.take(answered_within).is_some(), is_taken, "{download_ms} ms, then {idle_ms} ms");
+            assert!(idle.state().connections.is_empty());
+            // The clock would stand still if the watcher spun.
+            assert_rests(std::future::pending::<()>()).await;
         }
     }
 }

@@ -104,3 +104,21 @@ async fn send_with_body(
     };
     Ok((response, upload_task))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::assert_rests;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_rests_while_its_response_is_incomplete() {
+        for received in ["", "HTTP/1.1 200 OK\r\n", "HTTP/1.1 100 Continue\r\n\r\n"] {
+            let (near, mut pod) = tokio::io::duplex(256);
+            pod.write_all(received.as_bytes()).await.unwrap();
+            // Takes the wakeup from the end of the previous connection.
+            tokio::task::yield_now().await;
+
+            assert_rests(send(Connection::new(Box::new(near)), &mut Request::default(), &Arc::default())).await;
+        }
+    }
+}

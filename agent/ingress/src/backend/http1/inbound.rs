@@ -43,7 +43,7 @@ impl<S: AsyncRead + Unpin> Inbound<S> {
 
         while self.scanned == 0 {
             self.scan_request();
-            if self.scanned == 0 && ready!(self.input.poll_fill(&mut self.stream, cx))? == 0 {
+            if self.scanned == 0 && ready!(self.input.poll_fill_or_release(&mut self.stream, cx))? == 0 {
                 self.scanner.position = Position::Invalid;
                 self.scanned = self.input.bytes.len();
                 break;
@@ -132,5 +132,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Inbound<S> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_test_support::{assert_rests, count_polls};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_upload_rests_and_lingers_with_one_wakeup() {
+        let (near, mut client) = tokio::io::duplex(256);
+        let mut inbound = Inbound::new(near, Input::new(), Arc::default());
+        client.write_all(b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\npart").await.unwrap();
+        assert_rests(inbound.read_to_end(&mut Vec::new())).await;
+
+        let started = Instant::now();
+        let polled = count_polls(LINGER_MAX, inbound.shutdown()).await;
+
+        assert_eq!((polled.polls, started.elapsed()), (2, LINGER_IDLE));
     }
 }

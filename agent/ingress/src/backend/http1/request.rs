@@ -163,3 +163,34 @@ where
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::upload::Upload;
+    use skiff_test_support::assert_rests;
+    use std::task::Context;
+
+    struct Stalled;
+
+    impl Body for Stalled {
+        type Data = Bytes;
+        type Error = <Upload as Body>::Error;
+
+        fn poll_frame(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<hyper::body::Frame<Bytes>, Self::Error>>> {
+            Poll::Pending
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_sends_its_head_and_rests_until_the_body_arrives() {
+        let mut sent = Vec::new();
+
+        assert_rests(upload(&mut sent, b"head".to_vec(), Stalled, Encoder::Length(9))).await;
+
+        assert_eq!(sent, b"head");
+    }
+}

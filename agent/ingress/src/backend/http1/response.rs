@@ -137,6 +137,9 @@ impl FramingHeaders {
                     headers.has_close |= option.eq_ignore_ascii_case(b"close");
                     headers.has_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
                 }
+            } else if name.eq_ignore_ascii_case("keep-alive") {
+                // Node.js announces any timeout below a second like this.
+                headers.has_close |= list(value).any(|parameter| parameter.eq_ignore_ascii_case(b"timeout=0"));
             }
         }
         headers

@@ -46,7 +46,7 @@ async fn outcome(method: &str, response: &str, piece: usize) -> Result<String, S
     let body = body.collect().await.map_err(|error| error.to_string())?;
     let trailers = body.trailers().map(fields).unwrap_or_default();
     let data = body.to_bytes();
-    let end = if idle.take().is_some() { "reused" } else { "closed" };
+    let end = if idle.take(None).is_some() { "reused" } else { "closed" };
 
     Ok(format!("{} {}[{}] {trailers}{end}", head.status.as_u16(), fields(&head.headers), data.escape_ascii()))
 }
@@ -146,6 +146,8 @@ async fn only_a_persistent_and_quiet_connection_is_reused() {
         ("1 204 Custom\nempty:\n\n", "204 empty= [] reused"),
         ("0 204 ||", "204 [] closed"),
         ("0 204 |Connection: Keep-Alive||", "204 [] reused"),
+        ("1 204 |Keep-Alive: timeout=5||", "204 keep-alive=timeout=5 [] reused"),
+        ("1 204 |Keep-Alive: max=9, timeout=0||", "204 keep-alive=max=9, timeout=0 [] closed"),
     ] {
         check("GET", &format!("HTTP/1.{response}"), Ok(expected)).await;
     }
