@@ -115,14 +115,17 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
+/// The machine's memory, as the kernel or a container's LXCFS reports it.
+pub fn memory_kib() -> Option<i64> {
+    let memory = read("/proc/meminfo");
+    memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok())
+}
+
 impl Machine {
     /// Reads host information. `dir` is the agent's data directory, whose disk also holds pods' ephemeral storage.
     pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
-        let memory = read("/proc/meminfo");
-        let memory_kib = memory
-            .lines()
-            .find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<i64>().ok());
+        let memory_kib = memory_kib();
 
         let release = read("/etc/os-release");
         let os = release

@@ -30,6 +30,7 @@ mod pods;
 mod policies;
 pub mod probes;
 mod processes;
+mod proxies;
 mod resolvers;
 mod risks;
 mod schedules;
@@ -93,6 +94,7 @@ fn evaluate_machines<'o>(seen: &'o Observations, report: &mut Report, findings: 
     clocks::evaluate(seen, findings);
     resolvers::evaluate(seen, findings);
     processes::evaluate(seen, findings);
+    proxies::evaluate(seen, findings);
     for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
         findings.add(problem.clone());
     }

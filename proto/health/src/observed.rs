@@ -29,6 +29,7 @@ pub struct NodeHealth {
     /// Whether CNI plugins connect its pods. Skiff cannot tell whether they enforce NetworkPolicies.
     pub uses_cni: bool,
     pub failing_backends: Vec<FailingBackend>,
+    pub full_proxy: Option<FullProxy>,
     /// The nodes whose pod addresses do not respond to this one.
     pub unreachable: Vec<String>,
     /// `None` from an older agent.
@@ -85,6 +86,23 @@ pub struct ClosedPort {
     pub pod: String,
     pub port: u16,
     pub is_loopback_only: bool,
+}
+
+/// A node's proxy has been at its limit of connections within the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FullProxy {
+    pub capacity: usize,
+    /// The site with the most connections: a host, or a route as `KIND NAMESPACE/NAME`. Both are empty if even more
+    /// connections had named no site.
+    pub namespace: String,
+    pub site: String,
+    /// The number of those connections.
+    pub held: usize,
+    /// The connections of all sites that it has closed to make room.
+    pub closed_idle: u64,
+    pub closed_slow: u64,
+    pub is_rejecting: bool,
 }
 
 /// A pod whose latest requests from this node's Ingress proxy have failed: with a 5xx status, or without a response.

@@ -132,6 +132,7 @@ pub enum Kind {
     DeployUnfinished,
     SiteDown,
     SiteDegraded,
+    ProxyFull,
     PortUnused,
     PortTaken,
     VolumeFull,

@@ -36,7 +36,7 @@ use protocol::{Config, Status};
 use skiff_base::reports::TaskStatus;
 use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_health::observed::{FailingBackend, FailingTask};
+use skiff_health::observed::{FailingBackend, FailingTask, FullProxy};
 use skiff_ingress::Reading;
 use skiff_proto::fleet::{Responses, Welcome};
 use skiff_routes::debug::{DebugRequest, ProcessReport};
@@ -191,6 +191,11 @@ impl DataPlane {
     /// The number of HTTP responses of the current process, as of its last status.
     pub(super) fn response_count(&self) -> u64 {
         self.0.status.borrow().iter().flat_map(|status| &status.responses).sum()
+    }
+
+    pub(super) fn full_proxy(&self) -> Option<FullProxy> {
+        let status = self.0.status.borrow();
+        skiff_json::from_slice(&status.as_ref()?.full_proxy_json).ok()
     }
 
     pub(super) fn resolver_outages(&self) -> Vec<String> {

@@ -101,6 +101,9 @@ pub struct Status {
     /// One line for each domain of which no upstream resolver works.
     #[prost(string, repeated, tag = "7")]
     pub resolver_outages: Vec<String>,
+    /// The proxy's report of its connection limit, as JSON. Empty unless it has recently reached that.
+    #[prost(bytes = "vec", tag = "12")]
+    pub full_proxy_json: Vec<u8>,
     /// The proxy's further metrics, in Prometheus' text format.
     #[prost(string, tag = "20")]
     pub metrics: String,

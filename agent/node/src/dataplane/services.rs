@@ -4,10 +4,10 @@ use super::dns::Dns;
 use super::health::{CONNECTION_TIMEOUT, HealthCheckServers};
 use super::protocol::{Config, Status, Update};
 use super::state::DataPlaneState;
+use nix::sys::resource::{Resource, getrlimit};
 use skiff_dns::Zone;
-use skiff_health::observed::{FailingBackend, FailingTask};
-use skiff_ingress::Failures;
-use skiff_ingress::{ListenerStatus, Ports, Sockets, Table};
+use skiff_health::observed::{FailingBackend, FailingTask, FullProxy};
+use skiff_ingress::{ClientLimits, Crowding, Failures, ListenerStatus, Ports, Sockets, Table};
 use skiff_network::Cidr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ impl Services {
         let proxy = skiff_ingress::Server::start_on(
             sockets.clone(),
             ports,
-            config.ingress.limits(),
+            client_limits(&config),
             trusted_proxies,
             config.ingress.headers(),
             table.subscribe(),
@@ -132,6 +132,7 @@ impl Services {
             ingress_message: describe(&listening),
             responses: self.proxy.response_counts().to_vec(),
             failures_json: self.failures_json(),
+            full_proxy_json: self.proxy.crowding().map(full_proxy_json).unwrap_or_default(),
             metrics: skiff_ingress::hold_metrics(),
         }
     }
@@ -162,6 +163,32 @@ impl Services {
             tokio::join!(dns, checks, proxy.drain());
         }
     }
+}
+
+fn client_limits(config: &Config) -> ClientLimits {
+    let memory_bytes = crate::machine::memory_kib().map_or(0, |kib| kib.unsigned_abs() << 10);
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+    let limits = config.ingress.limits(memory_bytes, usize::try_from(descriptors).unwrap_or(usize::MAX));
+
+    tracing::debug!(memory_bytes, descriptors, connections = limits.connections, "chose the proxy's capacity");
+    limits
+}
+
+fn full_proxy_json(crowding: Crowding) -> Vec<u8> {
+    let Crowding { capacity, site, held, closed_idle, closed_slow, is_rejecting } = crowding;
+    let site = site.unwrap_or_default();
+    let wildcard = if site.name.starts_with('.') { "*" } else { "" };
+
+    let report = FullProxy {
+        capacity,
+        site: format!("{wildcard}{}", site.name),
+        namespace: site.namespace,
+        held,
+        closed_idle,
+        closed_slow,
+        is_rejecting,
+    };
+    skiff_json::json!(report).to_string().into_bytes()
 }
 
 fn publish_table(sender: &watch::Sender<Arc<Table>>, table: &Table) {

@@ -15,7 +15,7 @@ pub struct IngressArgs {
     /// Strict-Transport-Security header for HTTPS responses that have none, such as max-age=31536000
     #[arg(long, value_name = "VALUE", value_parser = hsts)]
     ingress_hsts: Option<String>,
-    /// Maximum client connections of Ingresses and Gateways on this node [default: 4096]
+    /// Maximum client connections of Ingresses and Gateways on this node [default: 8192 for each GiB of memory, and at least 4096]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     ingress_max_connections: Option<u32>,
     /// Maximum connections from one client address [default: a quarter of --ingress-max-connections]
@@ -27,13 +27,13 @@ pub struct IngressArgs {
 }
 
 impl IngressArgs {
-    pub fn limits(&self) -> ClientLimits {
-        let usual = ClientLimits::default();
-        let connections = self.ingress_max_connections.map_or(usual.connections, |count| count as usize);
+    /// The limits on a machine with this memory, for a process that may open this many files.
+    pub fn limits(&self, memory_bytes: u64, descriptors: usize) -> ClientLimits {
+        let connections = self.ingress_max_connections.map(|count| count as usize);
+        let usual = ClientLimits::for_machine(memory_bytes, descriptors, connections);
         let per_client = self.ingress_max_connections_per_client.map(|count| count as usize);
         ClientLimits {
-            connections,
-            connections_per_client: per_client.unwrap_or(connections.div_ceil(4)),
+            connections_per_client: per_client.unwrap_or(usual.connections_per_client),
             head_timeout: self.ingress_idle_timeout_seconds.map_or(usual.head_timeout, Duration::from_secs),
             ..usual
         }

@@ -1,7 +1,7 @@
 //! Trouble that users do not feel yet.
 
 use super::*;
-use skiff_health::observed::UnavailableImage;
+use skiff_health::observed::{FullProxy, UnavailableImage};
 use skiff_health::process::BusyProcess;
 use skiff_health::prospect::Prospect;
 
@@ -180,6 +180,25 @@ fn a_busy_process_is_named_with_its_machine_and_its_remedy() {
 
     let spin = |world: &mut World| world.server("s2", |health| health.busy_processes = busy("server"));
     check(spin, &["Warning ProcessBusy Machine s2"]);
+}
+
+#[test]
+fn a_full_proxy_names_the_site_with_the_most_connections() {
+    for (site, is_rejecting, expected) in [
+        ("shop.test", false, &["Warning ProxyFull Site shop/shop.test"][..]),
+        ("shop.test", true, &["Critical ProxyFull Site shop/shop.test"]),
+        ("", false, &["Warning ProxyFull Machine a1", "Warning ProxyFull Machine a2"]),
+    ] {
+        let full = FullProxy { namespace: "shop".into(), site: site.into(), is_rejecting, ..FullProxy::default() };
+        let fill = |world: &mut World| {
+            for node in ["a1", "a2"] {
+                world.report(node, |health| health.full_proxy = Some(full.clone()));
+            }
+        };
+
+        let report = check(fill, expected);
+        assert!(report.problems[0].summary.ends_with(site), "{}", report.problems[0].summary);
+    }
 }
 
 #[test]
