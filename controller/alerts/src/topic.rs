@@ -32,6 +32,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::DnsFailing => "dns",
         Kind::CertificateExpiring => "certificate",
         Kind::TaskFailing => "tasks",
+        Kind::ProcessBusy => "cpu",
         Kind::RebootStopped | Kind::RebootSkipped => "reboot",
         _ => AVAILABILITY,
     }

@@ -43,13 +43,14 @@ impl Role {
             // They compress, encrypt and hash what they read and write.
             Role::Server | Role::Agent => Work {
                 requests: 25_000_000,
-                connections: 5_000_000,
-                segments: 200_000,
+                connections: 2_000_000,
+                segments: 100_000,
                 datagrams: 200_000,
                 bytes: 1000,
             },
+            // A handshake with an RSA key of 4096 bits takes about 8 ms.
             Role::DataPlane => {
-                Work { requests: 1_000_000, connections: 3_000_000, segments: 50_000, datagrams: 200_000, bytes: 20 }
+                Work { requests: 1_000_000, connections: 12_000_000, segments: 25_000, datagrams: 100_000, bytes: 20 }
             }
             Role::PodHelper => Work { bytes: 1000, ..Work::default() },
         }
@@ -177,7 +178,7 @@ mod tests {
 
     #[test]
     fn only_cpu_time_that_work_does_not_explain_is_reported() {
-        let visitors = Work { requests: 50, connections: 50, segments: 1200, bytes: 500_000, ..NONE };
+        let visitors = Work { requests: 50, connections: 10, segments: 1200, bytes: 500_000, ..NONE };
         let heartbeats = Work { requests: 5, segments: 500, bytes: 100_000, ..NONE };
 
         for (case, role, cpu_ms, queued_ms, work, expected) in [
@@ -195,7 +196,7 @@ mod tests {
             ("an idle server on a saturated machine", Server, 400, 9000, heartbeats, false),
             ("periodic work of a large node", Agent, 3000, 1000, heartbeats, false),
             ("pipelined requests", DataPlane, 20_000, 0, Work { requests: 100_000, ..NONE }, false),
-            ("TLS handshakes", DataPlane, 10_000, 0, Work { connections: 3000, segments: 30_000, ..NONE }, false),
+            ("TLS handshakes", DataPlane, 10_000, 0, Work { connections: 1000, segments: 10_000, ..NONE }, false),
             ("downloads and WebSockets", DataPlane, 10_000, 0, Work { segments: 400_000, ..NONE }, false),
             ("DNS queries", DataPlane, 10_000, 0, Work { datagrams: 100_000, ..NONE }, false),
             ("costly API requests", Server, 20_000, 0, Work { requests: 1000, segments: 3000, ..NONE }, false),

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 from diagnostics.test_timeline import deploy_web, tenant_kubeconfig
-from harness.bench import BINARY, PATIENT_SECONDS, Bench, Cluster, Traffic, http_get, network_of, wait_until
+from harness.bench import BINARY, PATIENT_SECONDS, Bench, Cluster, Machine, Traffic, http_get, network_of, wait_until
 from harness.browser import Dashboard, expect
 from journeys.test_shop import Shop
 
@@ -80,6 +81,39 @@ def check_pages(dashboard: Dashboard, total: Json, first_error: int) -> None:
     expect(page.locator("[data-service*='--'], [data-service] .badge.warn")).to_have_count(0)
 
 
+def start_spinning_helper(machine: Machine) -> int:
+    """Starts a loop that has the name and the cgroups of a pod's helper, and returns its pid."""
+
+    def find(*arguments: str) -> list[int]:
+        return [pid for pid, words in machine.processes().items() if words[: len(arguments)] == list(arguments)]
+
+    machine.spawn("bash", "-c", "exec -a skiff-pod sh -c 'while :; do :; done'")
+    (spinner,) = wait_until("the loop runs", lambda: find("skiff-pod", "-c"))
+    (data_plane,) = find("skiff-dataplane")
+    for members in Path("/sys/fs/cgroup").glob(f"**/{machine.bench.name}-{machine.name}/**/helpers/cgroup.procs"):
+        if str(data_plane) in members.read_text().split():
+            members.write_text(str(spinner))
+    return spinner
+
+
+def check_own_processes(cluster: Cluster, spinner: int) -> None:
+    def busy_processes() -> list[str]:
+        problems = cluster.get("/skiff/health")["problems"]
+        return [problem["summary"] for problem in problems if problem["kind"] == "ProcessBusy"]
+
+    summaries = wait_until("the spin is reported", busy_processes, timeout=180, pause=1)
+    assert summaries == ["Skiff's pod-helper process stays busy without work on s1"]
+    os.kill(spinner, signal.SIGKILL)
+    wait_until("the problem is over", lambda: not busy_processes(), pause=1)
+
+    processes = history(cluster.bench, cluster.kubeconfig)["processes"]
+    totals = {(series["name"], series["process"]): series["total"] for series in processes}
+    of_nodes = {(node, process) for node in ("s1", "a1") for process in ("agent", "data-plane", "pod-helper")}
+    assert totals.keys() == of_nodes | {("s1", "server")}
+    assert totals["s1", "server"]["memoryBytes"] > MIB
+    assert max(totals, key=lambda key: totals[key]["cpuCores"]) == ("s1", "pod-helper")
+
+
 def test_a_table_lock_a_leak_and_a_bad_release(bench: Bench) -> None:
     shop = Shop(bench)
     (shop.dir / ".env").write_text("SECRET_KEY=swordfish\n")
@@ -145,6 +179,7 @@ def test_a_machine_that_is_off_leaves_a_gap_and_tenants_see_only_their_own(bench
         return next(((point["requests"], point["incomplete"]) for point in points if point), None)
 
     wait_until("the site serves", visit)
+    spinner = start_spinning_helper(cluster["s1"])
     busy = wait_for_next_minute()
     for _ in range(20):
         visit()
@@ -154,10 +189,12 @@ def test_a_machine_that_is_off_leaves_a_gap_and_tenants_see_only_their_own(bench
     cluster.kubectl("create", "namespace", "blog")
     tenant = tenant_kubeconfig(cluster, "blog")
     own = history(bench, tenant)
-    assert own["sites"] == own["workloads"] == own["machines"] == own["problems"] == []
+    assert own["sites"] == own["workloads"] == own["machines"] == own["processes"] == own["problems"] == []
     for flag in ("--namespace=default", "--machines"):
         denied = bench.run(BINARY, "history", f"--kubeconfig={tenant}", flag, check=False)
         assert denied.returncode == 1 and "permission to list" in denied.stderr, denied
+
+    check_own_processes(cluster, spinner)
 
     off = wait_for_next_minute()
     assert requests_at(busy) == (20, False)
