@@ -3,6 +3,7 @@
 import argparse
 import platform
 import subprocess
+from pathlib import Path
 
 from benchmarks.peers.machine import TOOLS
 from benchmarks.programs import HERE, figures_of, output_of
@@ -14,15 +15,19 @@ PEER = "nginx"
 CPU = ": CPU"
 
 
+def download_nginx() -> Path:
+    suite = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    subprocess.run([ROOT / "tests/tools/from-suite", suite, "nginx", TOOLS / "nginx"], check=True)
+    return TOOLS / "nginx/usr/sbin/nginx"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="the length of each load")
     options = parser.parse_args()
 
-    suite = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    subprocess.run([ROOT / "tests/tools/from-suite", suite, "nginx", TOOLS / "nginx"], check=True)
-    nginx = TOOLS / "nginx/usr/sbin/nginx"
+    nginx = download_nginx()
 
     with recording("ingress", SKIFF, PEER) as table:
         table.note(f"nginx {output_of(nginx, '-v').split('/')[1]}.")

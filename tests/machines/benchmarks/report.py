@@ -5,6 +5,7 @@ tests/machines/benchmark report
 
 import argparse
 import re
+import statistics
 import sys
 from pathlib import Path
 
@@ -22,13 +23,15 @@ class ReportError(Exception):
 
 
 def page(text: str, tables: dict[str, Table]) -> str:
-    """Fills each generated block with the table of its name, and the block `build` with the version and the host."""
-    builds = {f"Skiff {table.version} on {table.host}" for table in tables.values()}
-    if len(builds) != 1:
-        raise ReportError(f"the results must be of one build and host; measure again. They are of {sorted(builds)}")
+    """Fills each generated block with the table of its name, and the block `build` with the usual version and host."""
+    builds = {name: f"Skiff {table.version} on {table.host}" for name, table in tables.items()}
+    usual = statistics.mode(builds.values())
 
     blocks = {name: markdown(table) for name, table in tables.items()}
-    blocks[_BUILD] = f"All figures are of {builds.pop()}."
+    for name, build in builds.items():
+        blocks[name] += f" {build}." if build != usual else ""
+    blocks[_BUILD] = f"The figures are of {usual}, unless their table names another build."
+
     if unmatched := blocks.keys() ^ {match[2] for match in _BLOCK.finditer(text)}:
         raise ReportError(f"each of {sorted(unmatched)} needs both results and a generated block in the page")
 

@@ -59,8 +59,16 @@ def test_the_file_never_mixes_the_samples_of_two_builds(tmp_path):
 
     save(path, "jobs", table_of(4, version="2"))
     assert load(path)["jobs"] == table_of(4, version="2")
-    with pytest.raises(ReportError, match="one build"):
+    with pytest.raises(ReportError, match="needs both results and a generated block"):
         page("", load(path))
+
+
+def test_a_table_of_another_build_names_it():
+    tables = {"a": table_of(1), "b": table_of(2), "c": table_of(3, version="2")}
+    text = page("".join(f"<!-- generated: {name} -->\n<!-- end -->" for name in ["build", *tables]), tables)
+
+    assert text.count("Skiff 1 on 2 cores") == 1
+    assert text.endswith("One run. Skiff 2 on 2 cores.\n\n<!-- end -->")
 
 
 def test_the_manual_has_the_results_of_the_file():
