@@ -1,9 +1,9 @@
 //! Decides whether one of Skiff's own processes is busy without work.
 //!
 //! High CPU usage alone proves nothing, because a loaded proxy has that too. Low usage proves nothing either, because a
-//! spinning thread may share its core. So a process is suspect if it hardly ever sleeps, and has used more CPU time than
-//! its completed work can have cost. The costs are upper bounds that also hold for a slow machine or an unoptimized
-//! build: to miss a spin under heavy load is better than to raise an alert for honest work.
+//! spinning thread may share its core. So a process is suspect if it hardly ever sleeps, and has used more CPU time
+//! than its completed work can have cost. The costs are upper bounds that also hold for a slow machine or an
+//! unoptimized build: to miss a spin under heavy load is better than to raise an alert for honest work.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
