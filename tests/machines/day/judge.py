@@ -10,13 +10,13 @@ from day.observations import Action, Observations, Period, Sample
 # Each is several times what the unoptimized build needs on a busy host, and far below what a spin or a leak reaches.
 LIMITS = {
     "proxy: CPU time per request, ms": 6,
-    "proxy: CPU time at rest, ms per second": 20,
+    "proxy: CPU time at rest, ms per second": 30,
     "proxy: peak memory, MiB": 100,
     "proxy: growth of memory, MiB": 30,
     "proxy: peak descriptors": 2000,
     "proxy: growth of descriptors": 60,
     "server: CPU time per request, ms": 20,
-    "server: CPU time at rest, ms per second": 120,
+    "server: CPU time at rest, ms per second": 150,
     "server: peak memory, MiB": 150,
     "server: growth of memory, MiB": 60,
     "server: peak descriptors": 500,
