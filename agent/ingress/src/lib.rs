@@ -44,6 +44,7 @@ pub use listener::quota::SiteName;
 pub use listener::sockets::{Registration, Sockets};
 pub use request::headers::HeaderOptions;
 pub use routing::meter::{Reading, read_sites};
+pub use routing::offload::offloaded_time;
 pub use routing::routes::Routes;
 pub use routing::table::{AuthFilter, Backend, BackendProtocol, Outage, Table};
 pub use tls::certificates::Certificates;

@@ -33,6 +33,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::CertificateExpiring => "certificate",
         Kind::TaskFailing => "tasks",
         Kind::ProcessBusy => "cpu",
+        Kind::ProxyFull => "connections",
         Kind::RebootStopped | Kind::RebootSkipped => "reboot",
         _ => AVAILABILITY,
     }

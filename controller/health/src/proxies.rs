@@ -1,5 +1,5 @@
-//! The problem of proxies at their limit of connections. Its subject is the site that holds the most, so that the site's
-//! owner sees it too, and a crowd on several nodes is one problem.
+//! The problem of proxies at their limit of connections. Its subject is the site that holds the most, so that the
+//! site's owner sees it too, and a crowd on several nodes is one problem.
 
 use crate::findings::Findings;
 use crate::observations::Observations;

@@ -2,6 +2,7 @@
 //! the address of the authentication server. Each Ingress has its own, so one tenant cannot evict another's entries.
 
 use crate::features::passwords;
+use crate::routing::offload::offload;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use skiff_routing::annotations::Limits;
@@ -136,7 +137,7 @@ impl IngressState {
         // The task holds both, because it continues if the client disconnects.
         let permits = (namespace_guard, HASHING.acquire().await);
         let hash = hash.to_owned();
-        let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), permits)).await;
+        let outcome = offload(move || (passwords::verify(&hash, &password), permits)).await;
         let Ok((true, _permits)) = outcome else { return false };
 
         let mut verified = self.verified.lock();

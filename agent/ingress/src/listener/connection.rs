@@ -27,8 +27,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Start of the HTTP/2 connection preface (RFC 9113, section 3.4). No HTTP/1 method has this prefix.
 const HTTP2_PREFACE_START: &[u8] = b"PRI";
 
-/// Serves a connection until it closes. Each kind has its own allocation, which is no larger than it needs, because most
-/// connections spend their time waiting.
+/// Serves a connection until it closes. Each kind has its own allocation, which is no larger than it needs, because
+/// most connections spend their time waiting.
 pub type Serving<'h> = Pin<Box<dyn Future<Output = io::Result<()>> + Send + 'h>>;
 
 /// Handles the connections of one port.

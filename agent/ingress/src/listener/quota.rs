@@ -2,7 +2,7 @@
 //! out the others.
 //!
 //! A connection is charged to the site of its latest request, and only while a request is in flight. An idle one needs
-//! no quota, because a full proxy closes it. The quota is a multiple of what is still free, so some room always remains.
+//! no quota, because a full proxy closes it. The quota is a multiple of what is still free, so room always remains.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

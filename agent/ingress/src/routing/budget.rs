@@ -4,6 +4,7 @@
 //! proxy thread serves every tenant, so it takes only as many steps as a TLS handshake would cost. Anything longer
 //! starts again on another thread, where each namespace has one turn at a time.
 
+use crate::routing::offload::offload;
 use parking_lot::Mutex;
 use skiff_routing::Pattern;
 use std::collections::HashMap;
@@ -91,7 +92,7 @@ impl Matcher {
         }
 
         // The thread holds the turn, because it continues if the client disconnects.
-        let outcome = tokio::task::spawn_blocking(move || {
+        let outcome = offload(move || {
             let started = Instant::now();
             let outcome = work(&mut Budget::full());
             *worked += started.elapsed();

@@ -6,6 +6,7 @@ pub(crate) mod denied;
 pub(crate) mod hosts;
 pub(crate) mod ingresses;
 pub(crate) mod meter;
+pub(crate) mod offload;
 pub mod routes;
 pub(crate) mod site;
 pub mod table;

@@ -188,9 +188,11 @@ impl DataPlane {
         json.and_then(|json| skiff_json::from_slice(json).ok()).unwrap_or_default()
     }
 
-    /// The number of HTTP responses of the current process, as of its last status.
-    pub(super) fn response_count(&self) -> u64 {
-        self.0.status.borrow().iter().flat_map(|status| &status.responses).sum()
+    /// The HTTP responses of the current process, as of its last status. A request may cost a millisecond, so each one
+    /// that was spent on passwords and regular expressions counts as another.
+    pub(super) fn request_count(&self) -> u64 {
+        let status = self.0.status.borrow();
+        status.as_ref().map_or(0, |status| status.responses.iter().sum::<u64>() + status.offloaded_ms)
     }
 
     pub(super) fn full_proxy(&self) -> Option<FullProxy> {

@@ -104,6 +104,9 @@ pub struct Status {
     /// The proxy's report of its connection limit, as JSON. Empty unless it has recently reached that.
     #[prost(bytes = "vec", tag = "12")]
     pub full_proxy_json: Vec<u8>,
+    /// The proxy's time for password hashes and costly regular expressions so far.
+    #[prost(uint64, tag = "13")]
+    pub offloaded_ms: u64,
     /// The proxy's further metrics, in Prometheus' text format.
     #[prost(string, tag = "20")]
     pub metrics: String,

@@ -133,6 +133,7 @@ impl Services {
             responses: self.proxy.response_counts().to_vec(),
             failures_json: self.failures_json(),
             full_proxy_json: self.proxy.crowding().map(full_proxy_json).unwrap_or_default(),
+            offloaded_ms: skiff_ingress::offloaded_time().as_millis() as u64,
             metrics: skiff_ingress::hold_metrics(),
         }
     }

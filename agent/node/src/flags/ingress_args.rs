@@ -15,7 +15,8 @@ pub struct IngressArgs {
     /// Strict-Transport-Security header for HTTPS responses that have none, such as max-age=31536000
     #[arg(long, value_name = "VALUE", value_parser = hsts)]
     ingress_hsts: Option<String>,
-    /// Maximum client connections of Ingresses and Gateways on this node [default: 8192 for each GiB of memory, and at least 4096]
+    /// Maximum client connections of Ingresses and Gateways on this node [default: 8192 for each GiB of memory, and at
+    /// least 4096]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     ingress_max_connections: Option<u32>,
     /// Maximum connections from one client address [default: a quarter of --ingress-max-connections]

@@ -53,7 +53,7 @@ fn sample(agent: &Agent, mut known: Monitors) -> (Monitors, BTreeMap<Role, Usage
         };
         let Some(mut monitor) = known.remove(&pid).or_else(discover) else { continue };
 
-        let requests = if monitor.role == Role::DataPlane { agent.dataplane.response_count() } else { 0 };
+        let requests = if monitor.role == Role::DataPlane { agent.dataplane.request_count() } else { 0 };
         // The process has exited meanwhile.
         let Ok(used) = monitor.sample(requests) else { continue };
 
