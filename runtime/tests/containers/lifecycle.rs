@@ -157,7 +157,8 @@ fn exec_pipes_and_terminal() -> Result<(), Failed> {
 
         equal(fixture.exec(&pod, "c", "echo $FROM $HOME; id -u; exit 5").await?, (5, "container /srv\n33\n".into()))?;
         let (_, processes) = fixture.exec(&pod, "c", "echo /proc/[0-9]*").await?;
-        ensure_that(&format!("sees only its own processes: {processes}"), processes.split(' ').count() <= 3)?;
+        // They are the container's shell and its child, and the exec's supervisor and shell.
+        ensure_that(&format!("sees only its own processes: {processes}"), processes.split(' ').count() <= 4)?;
 
         let args = ["cat"].map(str::to_owned).to_vec();
         let mut session = pod.exec(ExecSpec { container: "c".into(), args, ..ExecSpec::default() }, true).await?;
