@@ -15,12 +15,13 @@ const NEXT_STEP: &str = "if these are real visitors, check that the site's pods 
 pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
     let mut by_subject: BTreeMap<Subject, Vec<(&str, &FullProxy)>> = BTreeMap::new();
     for (node, report) in seen.node_reports() {
-        let Some(full) = &report.full_proxy else { continue };
-        let subject = match full.site.as_str() {
-            "" => Subject::machine(node),
-            site => Subject::new(SubjectKind::Site, &full.namespace, site),
-        };
-        by_subject.entry(subject).or_default().push((node, full));
+        for full in &report.full_proxy {
+            let subject = match full.site.as_str() {
+                "" => Subject::machine(node),
+                site => Subject::new(SubjectKind::Site, &full.namespace, site),
+            };
+            by_subject.entry(subject).or_default().push((node, full));
+        }
     }
 
     for (subject, reports) in by_subject {

@@ -29,7 +29,7 @@ pub struct NodeHealth {
     /// Whether CNI plugins connect its pods. Skiff cannot tell whether they enforce NetworkPolicies.
     pub uses_cni: bool,
     pub failing_backends: Vec<FailingBackend>,
-    pub full_proxy: Option<FullProxy>,
+    pub full_proxy: Vec<FullProxy>,
     /// The nodes whose pod addresses do not respond to this one.
     pub unreachable: Vec<String>,
     /// `None` from an older agent.
@@ -88,13 +88,12 @@ pub struct ClosedPort {
     pub is_loopback_only: bool,
 }
 
-/// A node's proxy has been at its limit of connections within the last minute.
+/// A node's proxy has been at its limit of connections within the last minute, while one site had the most.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FullProxy {
     pub capacity: usize,
-    /// The site with the most connections: a host, or a route as `KIND NAMESPACE/NAME`. Both are empty if even more
-    /// connections had named no site.
+    /// The site is a host, or a route as `KIND NAMESPACE/NAME`. Both are empty for connections that named no site.
     pub namespace: String,
     pub site: String,
     /// The number of those connections.

@@ -1,5 +1,6 @@
 //! The outcomes of the latest requests to one pod, which show whether it really serves.
 
+use crate::request::upload::Progress;
 use http::StatusCode;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -61,11 +62,12 @@ pub struct Attempt<'o> {
     outcomes: &'o Outcomes,
     /// `None` once it is finished.
     started: Option<Instant>,
+    upload: Progress,
 }
 
 impl Outcomes {
     pub fn begin(&self) -> Attempt<'_> {
-        Attempt { outcomes: self, started: Some(Instant::now()) }
+        Attempt { outcomes: self, started: Some(Instant::now()), upload: Progress::default() }
     }
 
     fn record(&self, has_failed: bool) {
@@ -116,9 +118,21 @@ impl Outcomes {
 }
 
 impl Attempt<'_> {
+    /// A pod cannot respond while it waits for the client's upload, so a missing response then does not count.
+    pub fn with_upload(mut self, upload: Progress) -> Self {
+        self.upload = upload;
+        self
+    }
+
     pub fn finish(mut self, status: Option<StatusCode>) {
         self.started = None;
-        self.outcomes.record(is_failure(status));
+        if status.is_some() || !self.is_client_at_fault() {
+            self.outcomes.record(is_failure(status));
+        }
+    }
+
+    fn is_client_at_fault(&self) -> bool {
+        self.upload.awaits_client() || self.upload.fault().is_some()
     }
 
     /// The client's own request was at fault, or the pod is still starting.
@@ -129,7 +143,7 @@ impl Attempt<'_> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        if self.started.is_some_and(|started| started.elapsed() >= CLIENT_PATIENCE_MIN) {
+        if self.started.is_some_and(|started| started.elapsed() >= CLIENT_PATIENCE_MIN) && !self.is_client_at_fault() {
             self.outcomes.record(true);
         }
     }

@@ -5,8 +5,10 @@
 
 use crate::listener::eviction::Use;
 use crate::listener::quota::{Charge, SiteLoad};
+use nix::libc;
 use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
+use std::os::fd::RawFd;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -24,7 +26,10 @@ struct State {
     unanswered: usize,
     /// The request bodies of which the client has yet to send the next part.
     awaited_bodies: usize,
-    is_write_blocked: bool,
+    has_served: bool,
+    /// Set while the socket takes no more data.
+    blocked: Option<BlockedWrite>,
+    opened_at: Instant,
     /// When the last request finished, or else when the connection opened.
     idle_since: Instant,
     /// When a request last began or finished, or the client last sent or took a substantial amount of data.
@@ -47,10 +52,31 @@ pub struct ActivityGuard {
 /// Marks the connection as waiting for a part of a request's body until dropped.
 pub struct AwaitedBody(Arc<Activity>);
 
+/// A socket whose send buffer is full. Its owner withdraws this before it closes the socket.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockedWrite {
+    pub socket: RawFd,
+    /// Since the connection opened.
+    pub written_bytes: u64,
+}
+
+impl BlockedWrite {
+    /// The bytes that the client has acknowledged (tcp(7), `SIOCOUTQ`).
+    fn delivered_bytes(self) -> Option<u64> {
+        let mut queued_bytes: libc::c_int = 0;
+        // SAFETY: the int outlives the call.
+        let result = unsafe { libc::ioctl(self.socket, libc::TIOCOUTQ, &mut queued_bytes) };
+        (result == 0).then(|| self.written_bytes.saturating_sub(queued_bytes.unsigned_abs().into()))
+    }
+}
+
 /// A connection's state at one moment.
 pub struct Observation {
     pub usage: Use,
-    pub progressed_at: Instant,
+    pub waiting_since: Instant,
+    pub opened_at: Instant,
+    /// All that the client has received, if a write to it is blocked.
+    pub delivered_bytes: Option<u64>,
     pub site: Option<Arc<SiteLoad>>,
 }
 
@@ -58,11 +84,18 @@ impl State {
     fn usage(&self) -> Use {
         if self.unanswered > self.awaited_bodies {
             Use::AwaitsPod
-        } else if self.in_flight > 0 || self.is_write_blocked {
+        } else if self.in_flight > 0 || self.blocked.is_some() {
             Use::Transfers
+        } else if self.has_served {
+            Use::BetweenRequests
         } else {
-            Use::Idle
+            Use::Opening
         }
+    }
+
+    /// Only a request is progress for an idle connection. Otherwise, a stream of HTTP/2 pings would protect it.
+    fn waiting_since(&self) -> Instant {
+        if self.usage().is_idle() { self.idle_since } else { self.progressed_at }
     }
 }
 
@@ -73,7 +106,9 @@ impl Activity {
             in_flight: 0,
             unanswered: 0,
             awaited_bodies: 0,
-            is_write_blocked: false,
+            has_served: false,
+            blocked: None,
+            opened_at: now,
             idle_since: now,
             progressed_at: now,
             site: None,
@@ -104,8 +139,8 @@ impl Activity {
         self.state().progressed_at = Instant::now();
     }
 
-    pub fn set_write_blocked(&self, is_blocked: bool) {
-        self.state().is_write_blocked = is_blocked;
+    pub fn set_blocked(&self, blocked: Option<BlockedWrite>) {
+        self.state().blocked = blocked;
     }
 
     /// Names the connection's first task, unless that has already passed the socket on.
@@ -151,13 +186,19 @@ impl Activity {
         if state.is_evicted {
             return None;
         }
-        Some(Observation { usage: state.usage(), progressed_at: state.progressed_at, site: state.site.clone() })
+        Some(Observation {
+            usage: state.usage(),
+            waiting_since: state.waiting_since(),
+            opened_at: state.opened_at,
+            delivered_bytes: state.blocked.and_then(BlockedWrite::delivered_bytes),
+            site: state.site.clone(),
+        })
     }
 
     /// Closes the connection, unless it has moved on since it was observed. Returns whether it did.
     pub fn evict(&self, observed: &Observation) -> bool {
         let mut state = self.state();
-        let is_unchanged = state.usage() == observed.usage && state.progressed_at == observed.progressed_at;
+        let is_unchanged = state.usage() == observed.usage && state.waiting_since() == observed.waiting_since;
         let Some(task) = state.task.take_if(|_| is_unchanged) else { return false };
 
         state.is_evicted = true;
@@ -209,6 +250,7 @@ impl Drop for ActivityGuard {
         let mut state = self.activity.state();
         state.in_flight -= 1;
         state.unanswered -= usize::from(!self.is_answered);
+        state.has_served |= self.is_answered;
         state.idle_since = Instant::now();
         state.progressed_at = state.idle_since;
         if state.in_flight == 0 {
@@ -249,7 +291,7 @@ mod tests {
     fn only_a_complete_request_waits_for_its_pod() {
         let activity = Activity::new();
         let usage = || activity.observe().unwrap().usage;
-        assert_eq!(usage(), Use::Idle);
+        assert_eq!(usage(), Use::Opening);
 
         let mut request = activity.begin();
         let body = activity.await_body();
@@ -259,10 +301,10 @@ mod tests {
         request.answer();
         assert_eq!(usage(), Use::Transfers);
 
-        activity.set_write_blocked(true);
+        activity.set_blocked(Some(BlockedWrite { socket: -1, written_bytes: 0 }));
         drop(request);
         assert_eq!(usage(), Use::Transfers, "the end of the response is still in a buffer");
-        activity.set_write_blocked(false);
-        assert_eq!(usage(), Use::Idle);
+        activity.set_blocked(None);
+        assert_eq!(usage(), Use::BetweenRequests);
     }
 }

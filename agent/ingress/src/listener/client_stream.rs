@@ -1,5 +1,7 @@
 //! A client's socket. It holds the connection's place, also after an HTTP upgrade, and reports its progress.
 
+use crate::listener::activity::BlockedWrite;
+use crate::listener::eviction::PROGRESS_BYTES;
 use crate::listener::limiter::Place;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
@@ -8,20 +10,18 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Only this much data counts as progress, so that a trickle of bytes does not protect a connection.
-const PROGRESS_BYTES: usize = 32 << 10;
-
 pub struct ClientStream {
     pub stream: TcpStream,
     pub place: Place,
     /// In both directions, since the last progress.
     transferred_bytes: usize,
+    written_bytes: u64,
     is_write_blocked: bool,
 }
 
 impl ClientStream {
     pub fn new(stream: TcpStream, place: Place) -> ClientStream {
-        ClientStream { stream, place, transferred_bytes: 0, is_write_blocked: false }
+        ClientStream { stream, place, transferred_bytes: 0, written_bytes: 0, is_write_blocked: false }
     }
 
     fn count(&mut self, bytes: usize) {
@@ -35,9 +35,11 @@ impl ClientStream {
     fn note_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if self.is_write_blocked != written.is_pending() {
             self.is_write_blocked = written.is_pending();
-            self.place.activity.set_write_blocked(self.is_write_blocked);
+            let blocked = BlockedWrite { socket: self.stream.as_raw_fd(), written_bytes: self.written_bytes };
+            self.place.activity.set_blocked(self.is_write_blocked.then_some(blocked));
         }
         if let Poll::Ready(Ok(bytes)) = written {
+            self.written_bytes += bytes as u64;
             self.count(bytes);
         }
         written
@@ -46,9 +48,13 @@ impl ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
+        if !self.is_write_blocked {
+            return;
+        }
+        self.place.activity.set_blocked(None);
+
         // The kernel would keep the unsent data, up to megabytes, for as long as the client keeps reading slowly.
-        if self.is_write_blocked
-            && self.place.activity.is_evicted()
+        if self.place.activity.is_evicted()
             && let Err(error) = self.stream.set_zero_linger()
         {
             tracing::debug!(%error, "cannot reset a slow client's connection");
@@ -119,6 +125,9 @@ mod tests {
 
         let polled = count_polls(Duration::from_secs(3600), client.write_all(&vec![0; 64 << 20])).await;
         assert!(polled.output.is_none() && polled.polls < 20, "{polled:?}");
-        assert_eq!(client.place.activity.observe().unwrap().usage, Use::Transfers);
+
+        let seen = client.place.activity.observe().unwrap();
+        assert_eq!(seen.usage, Use::Transfers);
+        assert!(seen.delivered_bytes.unwrap() < client.written_bytes, "the kernel's queue is not delivered");
     }
 }

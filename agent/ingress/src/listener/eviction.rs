@@ -7,15 +7,26 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Only this much data counts as progress, so that a trickle of bytes does not protect a connection.
+pub const PROGRESS_BYTES: usize = 32 << 10;
+
 /// What a connection is doing.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Use {
-    /// It has no request in flight: it is between two, or its handshake or the head of a request is incomplete.
-    Idle,
+    /// Its handshake or the head of its first request is incomplete.
+    Opening,
+    /// The same for a later request, which may not have begun.
+    BetweenRequests,
     /// An upload, a response or an upgraded connection is in progress.
     Transfers,
     /// A pod has a complete request and has not responded, or the connection is a TCP stream, which may be the same.
     AwaitsPod,
+}
+
+impl Use {
+    pub fn is_idle(self) -> bool {
+        matches!(self, Use::Opening | Use::BetweenRequests)
+    }
 }
 
 /// An open connection. `S` identifies its site.
@@ -36,9 +47,18 @@ pub struct Patience {
     pub slow: Duration,
 }
 
+impl Patience {
+    /// How far a download of this age is behind the slowest rate that counts as progress. The kernel takes megabytes at
+    /// once, so the time since the last write says little about a client that reads steadily.
+    pub fn lag(self, age: Duration, delivered_bytes: u64) -> Duration {
+        let steps = u32::try_from(delivered_bytes / PROGRESS_BYTES as u64).unwrap_or(u32::MAX);
+        age.saturating_sub(self.slow.saturating_mul(steps))
+    }
+}
+
 impl<S> Candidate<S> {
     fn is_idle(&self, patience: Patience) -> bool {
-        self.usage == Use::Idle && self.waited >= patience.idle
+        self.usage.is_idle() && self.waited >= patience.idle
     }
 
     fn is_slow(&self, patience: Patience) -> bool {
@@ -49,13 +69,14 @@ impl<S> Candidate<S> {
 /// The indices of the connections that may make room for a new one, best first.
 ///
 /// The sites divide half of the capacity evenly. Those with more give up their idle and then their slow connections,
-/// before any other site gives up an idle one.
+/// before any other site gives up an idle one. Any pause between two requests counts for them, because clients that
+/// poll would otherwise keep every connection.
 pub fn for_connection<S: Ord>(open: &[Candidate<S>], capacity: usize, patience: Patience) -> Vec<usize> {
     let counts = count_by_site(open);
     let share = capacity / (2 * counts.len()).max(1);
 
     let rank = |candidate: &Candidate<S>| match counts[&candidate.site] > share {
-        true if candidate.is_idle(patience) => Some(0),
+        true if candidate.is_idle(patience) || candidate.usage == Use::BetweenRequests => Some(0),
         true if candidate.is_slow(patience) => Some(1),
         false if candidate.is_idle(patience) => Some(2),
         _ => None,
@@ -101,12 +122,14 @@ mod tests {
     /// Each word has a namespace, a site, a use and the seconds without progress, such as `a1i9`.
     fn connections(text: &str) -> Vec<Candidate<&str>> {
         let words: Vec<_> = text.split(' ').collect();
-        let busy = |prefix: &str| words.iter().filter(|word| word.starts_with(prefix) && &word[2..3] != "i").count();
+        let busy =
+            |prefix: &str| words.iter().filter(|word| word.starts_with(prefix) && !"ik".contains(&word[2..3])).count();
 
         let mut connections = Vec::new();
         for word in &words {
             let usage = match &word[2..3] {
-                "i" => Use::Idle,
+                "i" => Use::Opening,
+                "k" => Use::BetweenRequests,
                 "t" => Use::Transfers,
                 _ => Use::AwaitsPod,
             };
@@ -126,12 +149,20 @@ mod tests {
         for (open, expected) in [
             ("a1i2 a1t60 a1i9 a1p99", "a1i9 a1i2 a1t60"),
             ("a1i0 a1t4 a1p99 a1p99", ""),
+            ("a1k0 a1t6 a1k2 a1i0 b1k0", "a1k2 a1k0 a1t6"),
             // Of 8 connections, each of two sites is sure of 2.
             ("a1i1 a1t6 a1t7 a1p9 a1p9 a1p9 b1i19 b1t99", "a1i1 a1t7 a1t6 b1i19"),
             ("a1t6 a1t7 a1p9 a1p9 a1p9 b1i2 b1i3 b1t1", "b1i3 b1i2 a1t7 a1t6"),
         ] {
             let candidates = connections(open);
             assert_eq!(named(open, for_connection(&candidates, candidates.len(), PATIENCE)), expected, "{open}");
+        }
+    }
+
+    #[test]
+    fn a_download_lags_only_below_the_slowest_rate() {
+        for (age, delivered_kib, lag) in [(60, 0, 60), (60, 128, 40), (60, 1200, 0), (3600, u64::MAX >> 10, 0)] {
+            assert_eq!(PATIENCE.lag(Duration::from_secs(age), delivered_kib << 10).as_secs(), lag, "{delivered_kib}");
         }
     }
 

@@ -5,13 +5,13 @@
 //! search closes enough of them to be rare.
 
 use crate::listener::activity::{Activity, Observation};
-use crate::listener::eviction::{self, Candidate, Patience, Use};
+use crate::listener::eviction::{self, Candidate, Patience};
 use crate::listener::limits::ClientLimits;
 use crate::listener::quota::{Charge, Quota, SiteLoad, SiteName};
 use crate::routing::site::RouteRule;
 use parking_lot::Mutex;
 use skiff_daemon::limiter::{Limiter, Slot, source_of};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,11 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// A limit counts as reached for this long after the last time, so that a flood is one report.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// A report that the proxy has recently been at a limit.
+/// A report that the proxy has recently been at a limit while one site had the most connections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Crowding {
     pub capacity: usize,
-    /// The site with the most connections. `None` if even more connections had not named a site.
+    /// `None` for the connections that had not named a site.
     pub site: Option<SiteName>,
     /// The number of those connections.
     pub held: usize,
@@ -40,10 +40,9 @@ pub struct Crowding {
     pub is_rejecting: bool,
 }
 
-#[derive(Default)]
 struct Episode {
     crowding: Crowding,
-    reached_at: Option<Instant>,
+    reached_at: Instant,
     rejected_at: Option<Instant>,
 }
 
@@ -56,7 +55,7 @@ pub struct ConnectionLimiter {
     quota: Quota,
     /// Keyed by the address of the value.
     open: OpenConnections,
-    episode: Mutex<Episode>,
+    episodes: Mutex<BTreeMap<Option<SiteName>, Episode>>,
 }
 
 /// A connection's place among the open ones, until dropped.
@@ -82,7 +81,7 @@ impl ConnectionLimiter {
             per_source: Limiter::new("Ingress connections", usize::MAX, limits.connections_per_client),
             quota: Quota::new(limits.busy_capacity()),
             open: Arc::default(),
-            episode: Mutex::default(),
+            episodes: Mutex::default(),
         }
     }
 
@@ -137,23 +136,21 @@ impl ConnectionLimiter {
         if load.searched_at.lock().is_some_and(|at| at.elapsed() < SEARCH_INTERVAL) {
             return false;
         }
-        if self.make_room(Some(load)) {
-            return true;
-        }
 
-        let now = Instant::now();
-        *load.searched_at.lock() = Some(now);
-        self.episode.lock().rejected_at = Some(now);
-        false
+        let has_room = self.make_room(Some(load));
+        if !has_room {
+            *load.searched_at.lock() = Some(Instant::now());
+        }
+        has_room
     }
 
     /// Closes connections for a request to this site, or else for a new connection. Returns whether it found any.
     fn make_room(&self, requester: Option<&SiteLoad>) -> bool {
         let activities: Vec<_> = self.open.lock().values().cloned().collect();
         let observed: Vec<_> = activities.iter().filter_map(|activity| Some((activity, activity.observe()?))).collect();
-        let (candidates, requester_busy) = to_candidates(observed.iter().map(|(_, seen)| seen), requester);
-
         let patience = Patience { idle: self.limits.idle_after, slow: self.limits.slow_after };
+        let (candidates, requester_busy) = to_candidates(observed.iter().map(|(_, seen)| seen), requester, patience);
+
         let (victims, capacity) = match requester {
             Some(_) => (eviction::for_request(&candidates, requester_busy, patience), self.limits.busy_capacity()),
             None => (eviction::for_connection(&candidates, self.limits.connections, patience), self.limits.connections),
@@ -162,62 +159,74 @@ impl ConnectionLimiter {
         let evicted = victims.filter(|(activity, seen)| activity.evict(seen)).map(|(_, seen)| seen.usage);
         let evicted: Vec<_> = evicted.take(capacity.div_ceil(CLOSED_PER_SEARCH_DIVISOR)).collect();
 
-        let counted = candidates.iter().filter(|candidate| requester.is_none() || candidate.usage != Use::Idle);
+        let counted = candidates.iter().filter(|candidate| requester.is_none() || !candidate.usage.is_idle());
         let (site, held) = eviction::largest_site(counted).map_or((None, 0), |(site, held)| (site.cloned(), held));
-        self.record(Crowding { capacity, site, held, ..Crowding::default() }, &evicted);
+        let closed_idle = evicted.iter().filter(|usage| usage.is_idle()).count() as u64;
+        let closed_slow = evicted.len() as u64 - closed_idle;
+        let is_rejecting = requester.is_some() && evicted.is_empty();
+        self.record(Crowding { capacity, site, held, closed_idle, closed_slow, is_rejecting });
         !evicted.is_empty()
     }
 
-    fn record(&self, mut crowding: Crowding, evicted: &[Use]) {
-        let mut episode = self.episode.lock();
-        if is_recent(episode.reached_at) {
-            crowding.closed_idle = episode.crowding.closed_idle;
-            crowding.closed_slow = episode.crowding.closed_slow;
+    /// Adds one search to the episode of its site.
+    fn record(&self, mut crowding: Crowding) {
+        let now = Instant::now();
+        let mut rejected_at = crowding.is_rejecting.then_some(now);
+        let mut episodes = self.episodes.lock();
+
+        if let Some(earlier) = episodes.get(&crowding.site).filter(|earlier| is_recent(earlier.reached_at)) {
+            crowding.closed_idle += earlier.crowding.closed_idle;
+            crowding.closed_slow += earlier.crowding.closed_slow;
+            rejected_at = rejected_at.or(earlier.rejected_at);
         } else {
             let Crowding { capacity, held, site, .. } = &crowding;
             let namespace = site.as_ref().map(|site| &site.namespace);
             let site = site.as_ref().map(|site| &site.name);
             tracing::warn!(capacity, namespace, site, held, "the proxy is at its limit of connections");
         }
-
-        let idle_count = evicted.iter().filter(|usage| **usage == Use::Idle).count();
-        crowding.closed_idle += idle_count as u64;
-        crowding.closed_slow += (evicted.len() - idle_count) as u64;
-        episode.crowding = crowding;
-        episode.reached_at = Some(Instant::now());
+        episodes.insert(crowding.site.clone(), Episode { crowding, reached_at: now, rejected_at });
     }
 
-    /// `None` unless a limit has been reached recently.
-    pub fn crowding(&self) -> Option<Crowding> {
-        let episode = self.episode.lock();
-        let is_rejecting = is_recent(episode.rejected_at);
-        is_recent(episode.reached_at).then(|| Crowding { is_rejecting, ..episode.crowding.clone() })
+    /// Empty unless a limit has been reached recently.
+    pub fn crowding(&self) -> Vec<Crowding> {
+        let episodes = self.episodes.lock();
+        let recent = episodes.values().filter(|episode| is_recent(episode.reached_at));
+        let reports = recent.map(|Episode { crowding, rejected_at, .. }| Crowding {
+            is_rejecting: rejected_at.is_some_and(is_recent),
+            ..crowding.clone()
+        });
+        reports.collect()
     }
 
     pub fn prune(&self) {
         self.quota.prune();
+        self.episodes.lock().retain(|_, episode| is_recent(episode.reached_at));
     }
 }
 
-fn is_recent(time: Option<Instant>) -> bool {
-    time.is_some_and(|time| time.elapsed() < REPORTED_FOR)
+fn is_recent(time: Instant) -> bool {
+    time.elapsed() < REPORTED_FOR
 }
 
 /// Also returns the requester's busy connections. The other thread changes the counters, so each site's are read once.
 fn to_candidates<'o>(
     observed: impl Iterator<Item = &'o Observation>,
     requester: Option<&SiteLoad>,
+    patience: Patience,
 ) -> (Vec<Candidate<Option<&'o SiteName>>>, (usize, usize)) {
     let now = Instant::now();
     let mut counts = HashMap::new();
     let mut busy_of = |load: &SiteLoad| *counts.entry(std::ptr::from_ref(load).addr()).or_insert_with(|| load.busy());
     let requester_busy = requester.map(&mut busy_of).unwrap_or_default();
 
-    let candidates = observed.map(|seen| Candidate {
-        site: seen.site.as_ref().map(|load| &load.site),
-        usage: seen.usage,
-        waited: now.saturating_duration_since(seen.progressed_at),
-        busy: seen.site.as_deref().map(&mut busy_of).unwrap_or_default(),
+    let candidates = observed.map(|seen| {
+        let lag = seen.delivered_bytes.map(|bytes| patience.lag(now - seen.opened_at, bytes));
+        Candidate {
+            site: seen.site.as_ref().map(|load| &load.site),
+            usage: seen.usage,
+            waited: (now - seen.waiting_since).min(lag.unwrap_or(Duration::MAX)),
+            busy: seen.site.as_deref().map(&mut busy_of).unwrap_or_default(),
+        }
     });
     (candidates.collect(), requester_busy)
 }
@@ -232,14 +241,14 @@ mod tests {
         let limiter = ConnectionLimiter::new(ClientLimits::with_connections(1));
         let place = limiter.acquire().await.unwrap();
         let request = place.activity.begin();
-        assert_eq!(limiter.crowding(), None);
+        assert_eq!(limiter.crowding(), []);
 
         let polled = count_polls(SEARCH_INTERVAL * 9 / 2, limiter.acquire()).await;
         assert_eq!((polled.polls, polled.output.is_none()), (5, true));
-        assert_eq!(limiter.crowding(), Some(Crowding { capacity: 1, held: 1, ..Crowding::default() }));
+        assert_eq!(limiter.crowding(), [Crowding { capacity: 1, held: 1, ..Crowding::default() }]);
 
         drop((request, place));
         tokio::time::sleep(REPORTED_FOR).await;
-        assert_eq!((limiter.crowding(), limiter.open.lock().len()), (None, 0));
+        assert_eq!((limiter.crowding(), limiter.open.lock().len()), (vec![], 0));
     }
 }

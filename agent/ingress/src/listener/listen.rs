@@ -127,8 +127,8 @@ impl Server {
         self.proxy.pool.failing()
     }
 
-    /// `None` unless the proxy has recently been at its limit of connections.
-    pub fn crowding(&self) -> Option<Crowding> {
+    /// Empty unless the proxy has recently been at its limit of connections.
+    pub fn crowding(&self) -> Vec<Crowding> {
         self.proxy.limiter.crowding()
     }
 

@@ -472,7 +472,7 @@ impl Proxy {
                 None => Box::pin(attempts.next_pod(waiting_bytes(request))).await?,
             };
 
-            let attempt = in_flight.pod.outcomes.begin();
+            let attempt = in_flight.pod.outcomes.begin().with_upload(progress.clone());
             let result = {
                 let is_sent = AtomicBool::new(false);
                 let pending = in_flight.pod.send_tracked(request, upstream.app_protocol, attempts.reuse(), &is_sent);

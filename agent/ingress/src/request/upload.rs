@@ -54,6 +54,7 @@ pub struct Progress(Option<Arc<Mutex<ProgressState>>>);
 struct ProgressState {
     last_activity: Option<Instant>,
     fault: Option<BodyFault>,
+    awaits_client: bool,
 }
 
 impl Progress {
@@ -65,9 +66,20 @@ impl Progress {
         self.state()?.fault
     }
 
+    /// Whether the pod has all that the client has sent, but not the whole body.
+    pub fn awaits_client(&self) -> bool {
+        self.state().is_some_and(|state| state.awaits_client)
+    }
+
+    fn set_awaits_client(&self, is_awaited: bool) {
+        if let Some(mut state) = self.state() {
+            state.awaits_client = is_awaited;
+        }
+    }
+
     fn record(&self, fault: Option<BodyFault>) {
         if let Some(mut state) = self.state() {
-            *state = ProgressState { last_activity: Some(Instant::now()), fault };
+            *state = ProgressState { last_activity: Some(Instant::now()), fault, awaits_client: false };
         }
     }
 
@@ -191,6 +203,7 @@ impl Body for Upload {
             Source::Client(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
             Source::Copied(copied) => copied.poll_frame(context).map_err(Into::into),
         };
+        self.progress.set_awaits_client(next.is_pending());
         let Some(frame) = std::task::ready!(next) else {
             self.feed_copies(None);
             return Poll::Ready(None);
@@ -242,6 +255,7 @@ mod tests {
         let (_tap, copied) = tee(Arc::new(Semaphore::new(1)));
         let (mut upload, progress) = Upload::of(Source::Copied(copied), u64::MAX);
         assert_rests(upload.buffer()).await;
+        assert!(progress.awaits_client());
 
         let limit = Duration::from_secs(60);
         let polled = count_polls(2 * limit, progress.with_idle_timeout(limit, pin!(upload.buffer()))).await;

@@ -1,7 +1,7 @@
 //! A proxy at its limit of connections.
 
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
+use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Crowding, Ports, Routes, Server, Table};
 use skiff_json::json;
 use skiff_test_support::soon;
 use std::sync::Arc;
@@ -49,6 +49,10 @@ async fn serve_as_pod(mut stream: TcpStream) -> Option<()> {
 impl Sites {
     /// Every connection that waits for its client counts as idle or slow at once.
     async fn start() -> Sites {
+        Sites::with_patience(Duration::ZERO).await
+    }
+
+    async fn with_patience(patience: Duration) -> Sites {
         let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoints = vec![pod.local_addr().unwrap()];
         tokio::spawn(async move {
@@ -73,8 +77,8 @@ impl Sites {
         let limits = ClientLimits {
             connections_per_client: usize::MAX,
             head_timeout: Duration::from_secs(3600),
-            idle_after: Duration::ZERO,
-            slow_after: Duration::ZERO,
+            idle_after: patience,
+            slow_after: patience,
             ..ClientLimits::with_connections(CAPACITY)
         };
         let (_table, table) = watch::channel(Arc::new(table));
@@ -94,12 +98,14 @@ impl Sites {
         soon(head(&mut stream)).await.expect("the visitor's connection was closed")[9..12].to_owned()
     }
 
+    fn report_of(&self, site: Option<&str>) -> Option<Crowding> {
+        let mut reports = self.server.crowding().into_iter();
+        reports.find(|report| report.site.as_ref().map(|site| site.name.as_str()) == site)
+    }
+
     /// Adds connections that send `text`, until the proxy reports this site. Returns them.
     async fn crowd(&self, text: &str, site: Option<&str>) -> Vec<TcpStream> {
-        let is_reported = || {
-            let crowding = self.server.crowding();
-            crowding.is_some_and(|crowding| crowding.site.map(|site| site.name).as_deref() == site)
-        };
+        let is_reported = || self.report_of(site).is_some();
 
         let mut crowd = Vec::new();
         soon(async {
@@ -134,9 +140,9 @@ async fn idle_and_slow_clients_make_room_for_the_visitors_of_every_site() {
         // Its own visitors need a connection of the crowd that has reached its slow phase.
         soon(async { while sites.status_of("shop").await != "204" {} }).await;
 
-        let crowding = sites.server.crowding().unwrap();
-        let closed = if is_slow { crowding.closed_slow } else { crowding.closed_idle };
-        assert!(closed > 0, "{crowding:?} beside {text:?}");
+        let reports = sites.server.crowding();
+        let closed = |report: &Crowding| if is_slow { report.closed_slow } else { report.closed_idle };
+        assert!(reports.iter().any(|report| closed(report) > 0), "{reports:?} beside {text:?}");
     }
 }
 
@@ -152,10 +158,39 @@ async fn requests_that_wait_for_a_pod_stay_open_and_leave_other_sites_a_share() 
     for host in ["wiki", "blog"] {
         assert_eq!(sites.status_of(host).await, "204", "{host}");
     }
-    let crowding = sites.server.crowding().unwrap();
+    let crowding = sites.report_of(Some("shop")).unwrap();
     assert_eq!((crowding.closed_slow, crowding.is_rejecting), (0, true));
     assert_eq!(websocket.try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 
     drop(crowd);
     soon(async { while sites.status_of("shop").await != "204" {} }).await;
+}
+
+#[tokio::test]
+async fn clients_that_never_pause_for_long_still_make_room() {
+    let sites = Sites::with_patience(Duration::MAX).await;
+    let mut crowd = Vec::new();
+    for _ in 0..CAPACITY {
+        let mut stream = sites.send("GET / HTTP/1.1|host: shop||").await;
+        soon(head(&mut stream)).await.unwrap();
+        crowd.push(stream);
+    }
+
+    assert_eq!(sites.status_of("wiki").await, "204");
+}
+
+#[tokio::test]
+async fn abandoned_uploads_do_not_count_against_the_pod() {
+    let sites = Sites::start().await;
+    let mut uploads = Vec::new();
+    for _ in 0..CAPACITY / 2 {
+        uploads.push(sites.send("POST /hang HTTP/1.1|host: shop|content-length: 9||a").await);
+    }
+    // A client that leaves within a second never counts.
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+
+    drop(uploads);
+    soon(sites.server.drain()).await;
+
+    assert!(sites.server.failing_backends().is_empty());
 }

@@ -195,9 +195,9 @@ impl DataPlane {
         status.as_ref().map_or(0, |status| status.responses.iter().sum::<u64>() + status.offloaded_ms)
     }
 
-    pub(super) fn full_proxy(&self) -> Option<FullProxy> {
+    pub(super) fn full_proxy(&self) -> Vec<FullProxy> {
         let status = self.0.status.borrow();
-        skiff_json::from_slice(&status.as_ref()?.full_proxy_json).ok()
+        status.as_ref().and_then(|status| skiff_json::from_slice(&status.full_proxy_json).ok()).unwrap_or_default()
     }
 
     pub(super) fn resolver_outages(&self) -> Vec<String> {

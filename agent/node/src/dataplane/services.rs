@@ -132,10 +132,15 @@ impl Services {
             ingress_message: describe(&listening),
             responses: self.proxy.response_counts().to_vec(),
             failures_json: self.failures_json(),
-            full_proxy_json: self.proxy.crowding().map(full_proxy_json).unwrap_or_default(),
+            full_proxy_json: self.full_proxy_json(),
             offloaded_ms: skiff_ingress::offloaded_time().as_millis() as u64,
             metrics: skiff_ingress::hold_metrics(),
         }
+    }
+
+    fn full_proxy_json(&self) -> Vec<u8> {
+        let reports: Vec<_> = self.proxy.crowding().into_iter().map(to_report).collect();
+        if reports.is_empty() { Vec::new() } else { skiff_json::json!(reports).to_string().into_bytes() }
     }
 
     fn failures_json(&self) -> Vec<u8> {
@@ -175,12 +180,12 @@ fn client_limits(config: &Config) -> ClientLimits {
     limits
 }
 
-fn full_proxy_json(crowding: Crowding) -> Vec<u8> {
+fn to_report(crowding: Crowding) -> FullProxy {
     let Crowding { capacity, site, held, closed_idle, closed_slow, is_rejecting } = crowding;
     let site = site.unwrap_or_default();
     let wildcard = if site.name.starts_with('.') { "*" } else { "" };
 
-    let report = FullProxy {
+    FullProxy {
         capacity,
         site: format!("{wildcard}{}", site.name),
         namespace: site.namespace,
@@ -188,8 +193,7 @@ fn full_proxy_json(crowding: Crowding) -> Vec<u8> {
         closed_idle,
         closed_slow,
         is_rejecting,
-    };
-    skiff_json::json!(report).to_string().into_bytes()
+    }
 }
 
 fn publish_table(sender: &watch::Sender<Arc<Table>>, table: &Table) {

@@ -96,7 +96,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             closed_ports: truncate_entries(&closed_ports.borrow_and_update()),
             uses_cni: agent.options.network.cni_dir.is_some(),
             failing_backends: truncate_entries(&failing_backends),
-            full_proxy: agent.dataplane.full_proxy(),
+            full_proxy: truncate_entries(&agent.dataplane.full_proxy()),
             unreachable: unreachable.borrow_and_update().clone(),
             placement: Some(placement::of(agent)),
             failing_tasks: truncate_entries(&failing_tasks),

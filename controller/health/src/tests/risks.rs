@@ -192,7 +192,7 @@ fn a_full_proxy_names_the_site_with_the_most_connections() {
         let full = FullProxy { namespace: "shop".into(), site: site.into(), is_rejecting, ..FullProxy::default() };
         let fill = |world: &mut World| {
             for node in ["a1", "a2"] {
-                world.report(node, |health| health.full_proxy = Some(full.clone()));
+                world.report(node, |health| health.full_proxy = vec![full.clone()]);
             }
         };
 
