@@ -456,7 +456,8 @@ impl LatestBackend<'_> {
     }
 
     async fn changed_from(&mut self, known: &Backend) {
-        while *self.get() == *known {
+        let is_known = |latest: Arc<Backend>| std::ptr::eq(&*latest, known) || *latest == *known;
+        while is_known(self.get()) {
             if self.tables.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

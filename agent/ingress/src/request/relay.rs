@@ -30,8 +30,10 @@ use tokio::time::{Instant, Sleep};
 
 /// Data up to this size is copied behind what precedes it, so that a short response is one write.
 const COPY_BYTES_MAX: usize = 8 << 10;
-/// The first size of the buffers for a request and for a response.
-const HEAD_BYTES_USUAL: usize = 2 << 10;
+/// Room for the headers that the proxy adds to a request.
+const ADDED_BYTES_USUAL: usize = 256;
+/// The first size of the buffer for a response.
+const RESPONSE_BYTES_USUAL: usize = 2 << 10;
 
 enum Outcome {
     StaysOpen,
@@ -105,7 +107,7 @@ async fn relay<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
     routable: &mut Routable,
 ) -> io::Result<Outcome> {
     let mut activity_guard = origin.activity.begin();
-    let mut encoded = Vec::with_capacity(HEAD_BYTES_USUAL);
+    let mut encoded = Vec::with_capacity(client.input.bytes.len() + ADDED_BYTES_USUAL);
     let table = proxy.table.borrow().clone();
     let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut encoded);
     let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
@@ -119,7 +121,7 @@ async fn relay<S: AsyncRead + AsyncWrite + AsRawFd + Unpin>(
     let timer = route.rule.start_timer();
     let method = routable.request.method();
     let hsts = proxy.headers.hsts_for(origin);
-    let mut output = Vec::with_capacity(HEAD_BYTES_USUAL);
+    let mut output = Vec::new();
     let mut exchange = Exchange { proxy, origin, method, hsts, request, encoded: &encoded, output: &mut output };
     let (mut response, _in_flight) = match exchange.run(&route, client).await? {
         Ok((response, in_flight)) => (response, Some(in_flight)),
@@ -176,7 +178,7 @@ impl Exchange<'_> {
                     if let Poll::Ready(error) = loss.as_mut().poll(cx) {
                         return Poll::Ready(Ok(Err(error)));
                     }
-                    client.poll_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
+                    client.poll_answer_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
                 })
                 .await?
             };
@@ -214,6 +216,7 @@ impl Exchange<'_> {
         let method = self.method;
         let rewrite = |head: &Head<'_>| {
             self.request.is_last |= self.proxy.is_closing(self.origin);
+            self.output.reserve(RESPONSE_BYTES_USUAL);
             let is_chunked = simple::write_head(self.output, head, method, self.request.is_last, self.hsts);
             Ok((head.status, head.framing, is_chunked))
         };
@@ -236,6 +239,14 @@ impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> Client<S> {
             self.timer.as_mut().reset(deadline);
         }
         self.timer.as_mut().poll(cx)
+    }
+
+    /// The same, but an earlier time stays set until it comes. Moving the timer back after the answer would be slow.
+    fn poll_answer_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        if self.timer.deadline() < deadline {
+            ready!(self.timer.as_mut().poll(cx));
+        }
+        self.poll_deadline(deadline, cx)
     }
 
     /// Reads the start of the next request. `leaving` counts as the end of the stream.

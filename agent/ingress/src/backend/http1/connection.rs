@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -79,11 +80,18 @@ impl Input {
         reader: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let read = self.poll_fill(reader, cx);
-        if read.is_pending() && self.bytes.is_empty() {
-            *self = Input::new();
+        if !self.bytes.is_empty() {
+            return self.poll_fill(reader, cx);
         }
-        read
+
+        // Most of these reads find nothing or a short request, for which a full buffer would be allocated in vain.
+        *self = Input::new();
+        let mut space = [MaybeUninit::uninit(); READ_BYTES_MIN];
+        let mut read = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(reader).poll_read(cx, &mut read))?;
+
+        self.bytes.extend_from_slice(read.filled());
+        Poll::Ready(Ok(self.bytes.len()))
     }
 }
 
