@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 /// boringtun logs an idle peer as an error, and object_store each retry of a request whose error its caller reports.
-const DEFAULT_FILTER: &str = "info,boringtun=off,object_store=warn,rustic_core=off";
+const DEFAULT_FILTER: &str = "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off";
 const RECENT_BYTES_MAX: usize = 512 << 10;
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();

@@ -15,7 +15,7 @@ use tracing_subscriber::EnvFilter;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The levels of everything that a filter does not name.
-const BASE_FILTER: &str = "info,boringtun=off,object_store=warn,rustic_core=off";
+const BASE_FILTER: &str = "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off";
 const MACHINES_AT_ONCE: usize = 16;
 
 /// Show or change the log level of running servers and nodes, until they restart
@@ -106,14 +106,14 @@ mod tests {
     #[test]
     fn a_filter_always_has_a_default_level() {
         let cases = [
-            ("debug", "info,boringtun=off,object_store=warn,rustic_core=off,skiff=debug"),
-            ("WARN", "info,boringtun=off,object_store=warn,rustic_core=off,skiff=WARN"),
-            ("skiff_pods=debug", "info,boringtun=off,object_store=warn,rustic_core=off,skiff_pods=debug"),
-            ("skiff_pods", "info,boringtun=off,object_store=warn,rustic_core=off,skiff_pods"),
+            ("debug", "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off,skiff=debug"),
+            ("WARN", "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off,skiff=WARN"),
+            ("skiff_pods=debug", "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off,skiff_pods=debug"),
+            ("skiff_pods", "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off,skiff_pods"),
             ("warn, h2=trace", "warn,h2=trace"),
             (
                 "[pod{pod=shop/web}]=debug",
-                "info,boringtun=off,object_store=warn,rustic_core=off,[pod{pod=shop/web}]=debug",
+                "info,boringtun=off,jiff=error,object_store=warn,rustic_core=off,[pod{pod=shop/web}]=debug",
             ),
         ];
         for (text, expected) in cases {
