@@ -42,6 +42,10 @@ impl ContainerStop {
             report_hook_failure(&self.ctx, &self.pod, &self.container.name, "PreStopHook", hook, &message).await;
         }
 
+        if self.hook && self.pod.metadata.deletion_timestamp.is_some() && self.target.netns.is_some() {
+            super::unread::until_read(&self.target.pod, self.grace).await;
+        }
+
         let remaining = self.grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_AFTER_HOOK.min(self.grace));
         tracing::debug!(container = self.container.name, signal = self.signal, "sending the stop signal");
         // An error means that it has already exited.

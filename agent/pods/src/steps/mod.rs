@@ -13,4 +13,5 @@ pub mod pull;
 pub mod sizes;
 pub mod start;
 pub mod token_renewal;
+mod unread;
 pub mod volume_files;
