@@ -8,7 +8,10 @@
 
 pub mod handover;
 mod layout;
+mod memory;
 mod spare;
+
+pub use self::memory::HeldMemory;
 
 use self::layout::{LEAF, Layout, V2_CONTROLLERS};
 use crate::error::{Context, Error, Result, on};
@@ -262,12 +265,15 @@ impl Cgroup {
         }
     }
 
-    /// The cgroups right below this one, in any of its hierarchies.
-    fn children(&self) -> Vec<Cgroup> {
+    /// The names of the cgroups right below this one, in any of its hierarchies.
+    pub(crate) fn child_names(&self) -> BTreeSet<String> {
         let entries = self.dirs.iter().filter_map(|(_, dir)| fs::read_dir(dir).ok()).flatten().flatten();
         let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let names: BTreeSet<_> = dirs.map(|entry| entry.file_name()).collect();
-        names.iter().map(|name| self.child(&name.to_string_lossy())).collect()
+        dirs.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    }
+
+    fn children(&self) -> Vec<Cgroup> {
+        self.child_names().iter().map(|name| self.child(name)).collect()
     }
 
     /// Kills every process of the groups right below this one.

@@ -1,6 +1,6 @@
 //! Confines a cgroup to the CPU time and the memory that other processes leave unused.
 
-use super::{Cgroup, read_keyed, read_number, write, write_if_present};
+use super::{Cgroup, read_keyed, read_number, write_if_present};
 use crate::error::{Context as _, Result, on};
 use std::path::Path;
 
@@ -8,15 +8,6 @@ impl Cgroup {
     /// Lets its siblings preempt it at once (Linux 5.15). Pods without requests have the lowest weight already.
     pub fn run_when_idle(&self) -> Result<()> {
         self.find("cpu").map_or(Ok(()), |dir| write_if_present(&dir.join("cpu.idle"), "1"))
-    }
-
-    fn memory_limit_file(&self) -> &'static str {
-        if self.unified { "memory.max" } else { "memory.limit_in_bytes" }
-    }
-
-    /// Unlike a container's limit, this one lets the kernel swap the rest out.
-    pub fn limit_resident_memory(&self, bytes: u64) -> Result<()> {
-        self.find("memory").map_or(Ok(()), |dir| write(&dir.join(self.memory_limit_file()), &bytes.to_string()))
     }
 
     /// The bytes that processes can still get from the machine, and within the limits of this cgroup's ancestors.

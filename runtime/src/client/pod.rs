@@ -155,7 +155,8 @@ impl Pod {
         self.shared.container_dir(id)
     }
 
-    fn container_cgroup(&self, id: &str) -> Cgroup {
+    /// The cgroup of one container.
+    pub fn container_cgroup(&self, id: &str) -> Cgroup {
         self.shared.config.cgroup.child(id)
     }
 
@@ -438,8 +439,7 @@ impl Pod {
     /// Reports the pod's CPU shares to its QoS class. Must be called after recovery, because the record does not
     /// include resizes.
     pub fn set_cpu_shares(&self, cpu_shares: u64) -> Result<()> {
-        let runtime = &self.shared.runtime;
-        runtime.classes.set_cpu_shares(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
+        self.shared.runtime.classes.set_cpu_shares(self.spec(), cpu_shares).map(drop)
     }
 
     /// The specification with which a container was started.

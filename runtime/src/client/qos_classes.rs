@@ -1,5 +1,14 @@
-//! Parent cgroups of the QoS classes. A class's CPU weight is the sum of its pods' requests, so any number of pods
-//! without requests still has the minimum weight.
+//! The parent cgroups of pods.
+//!
+//! ```text
+//!   helpers           the pods' helpers and the data plane
+//!   pods              has the same CPU weight, so that neither side can starve the other
+//!     pod-ID          a Guaranteed pod
+//!     CLASS/pod-ID    a pod of another QoS class
+//! ```
+//!
+//! A class's CPU weight is the sum of its pods' requests, so any number of pods without requests still has the minimum
+//! weight.
 
 use crate::cgroup::Cgroup;
 use crate::error::Result;
@@ -11,19 +20,45 @@ use std::collections::BTreeMap;
 const SHARES_MIN: u64 = 2;
 const SHARES_MAX: u64 = 262_144;
 
-/// CPU shares by class and pod, for pods with a request.
-#[derive(Default)]
-pub(super) struct QosClasses(Mutex<BTreeMap<String, BTreeMap<String, u64>>>);
+pub(super) const POD_PREFIX: &str = "pod-";
+
+pub(super) struct QosClasses {
+    parent: Cgroup,
+    /// Whether the parent holds nothing but pods.
+    is_separate: bool,
+    /// CPU shares by class and pod, for pods with a request.
+    shares: Mutex<BTreeMap<String, BTreeMap<String, u64>>>,
+}
+
+/// Releases up to 0.5.0 created pods beside the helpers.
+fn has_pods_beside_helpers(root: &Cgroup) -> bool {
+    let parents = [root.clone(), root.child("besteffort"), root.child("burstable")];
+    parents.iter().flat_map(Cgroup::child_names).any(|name| name.starts_with(POD_PREFIX))
+}
 
 impl QosClasses {
+    /// Running pods cannot move, and weights compare only among siblings. So new pods join those of an earlier release.
+    pub fn open(root: &Cgroup) -> Result<QosClasses> {
+        let is_separate = !has_pods_beside_helpers(root);
+        let parent = if is_separate { root.child("pods") } else { root.clone() };
+
+        parent.create()?;
+        parent.enable_controllers()?;
+        Ok(QosClasses { parent, is_separate, shares: Mutex::default() })
+    }
+
+    pub fn separate_parent(&self) -> Option<&Cgroup> {
+        self.is_separate.then_some(&self.parent)
+    }
+
     /// Records a pod's CPU shares (0 once it is deleted). Returns its parent cgroup, creating it if needed.
-    pub fn set_cpu_shares(&self, root: &Cgroup, pod: &PodSpec, shares: u64) -> Result<Cgroup> {
+    pub fn set_cpu_shares(&self, pod: &PodSpec, shares: u64) -> Result<Cgroup> {
         if pod.class.is_empty() {
-            return Ok(root.clone());
+            return Ok(self.parent.clone());
         }
 
-        let group = root.child(&pod.class);
-        let mut classes = self.0.lock();
+        let group = self.parent.child(&pod.class);
+        let mut classes = self.shares.lock();
         let is_new = !classes.contains_key(&pod.class);
         if is_new {
             group.create()?;
@@ -39,5 +74,29 @@ impl QosClasses {
         }
 
         Ok(group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_get_their_own_parent_unless_older_ones_still_run() {
+        for (existing, is_separate) in [
+            ("helpers", true),
+            ("besteffort", true),
+            ("pods/besteffort/pod-a", true),
+            ("besteffort/pod-a", false),
+            ("burstable/pod-a", false),
+            ("pod-a", false),
+        ] {
+            let dir = skiff_test_support::temp_dir("classes");
+            std::fs::create_dir_all(dir.path().join(existing)).unwrap();
+            let root = Cgroup { unified: false, dirs: vec![("cpu".into(), dir.path().into())] };
+
+            let classes = QosClasses::open(&root).unwrap();
+            assert_eq!(classes.separate_parent(), is_separate.then_some(&root.child("pods")), "{existing}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use super::launcher::{HelperProcess, Launcher};
 use super::limiter::ConcurrencyLimiter;
 use super::pod::Pod;
 use super::program;
-use super::qos_classes::QosClasses;
+use super::qos_classes::{POD_PREFIX, QosClasses};
 use super::shared::{Inner, RuntimeConfig, SPEC_FILE, kill_pod, read_json};
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
@@ -82,7 +82,7 @@ impl Runtime {
             huge_pages: cgroup.huge_pages(),
             launcher: Launcher::new(config.state_dir.clone()),
             limiter: ConcurrencyLimiter::default(),
-            classes: QosClasses::default(),
+            classes: QosClasses::open(&cgroup)?,
             config,
             images,
             cgroup,
@@ -98,6 +98,11 @@ impl Runtime {
     /// The parent of its pods' and helpers' cgroups.
     pub fn cgroup(&self) -> &Cgroup {
         &self.inner.cgroup
+    }
+
+    /// The cgroup that holds all pods and nothing else. `None` if pods of 0.5.0 or earlier ran when it was opened.
+    pub fn pods_cgroup(&self) -> Option<&Cgroup> {
+        self.inner.classes.separate_parent()
     }
 
     pub fn state_dir(&self) -> &Path {
@@ -167,9 +172,9 @@ impl Runtime {
             result => result.context(on("make", &dir))?,
         }
 
-        let set_shares = |spec: &PodSpec, shares| self.inner.classes.set_cpu_shares(&self.inner.cgroup, spec, shares);
+        let set_shares = |spec: &PodSpec, shares| self.inner.classes.set_cpu_shares(spec, shares);
         let class = set_shares(&spec, spec.resources.cpu_shares).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
-        let cgroup = class.child(&format!("pod-{}", spec.id));
+        let cgroup = class.child(&format!("{POD_PREFIX}{}", spec.id));
         let config = HelperConfig {
             spec,
             cgroup,

@@ -177,7 +177,7 @@ pub fn check_no_leaks(node: &Node) -> anyhow::Result<()> {
     let machine = node.machine()?;
     wait_until("nothing is left of the pods", || {
         let groups = groups(node)?;
-        let groups = groups.iter().flat_map(|group| &group.dirs).map(|(_, dir)| dir.join("besteffort"));
+        let groups = groups.iter().flat_map(|group| &group.dirs).map(|(_, dir)| dir.join("pods/besteffort"));
         let left: Vec<_> = groups
             .chain(["agent/pods", "agent/run/pods", "logs"].map(|dir| data.join(dir)))
             .flat_map(|dir| subdirectories(&dir))

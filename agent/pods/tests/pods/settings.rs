@@ -23,7 +23,7 @@ fn class(node: &Node, pod: &str, name: &str, weights: [&str; 2]) -> Result<(), F
     let parent = group.dirs[0].1.parent().ok_or("no group")?;
     let version = usize::from(group.unified);
     let weight = std::fs::read_to_string(parent.join(["cpu.shares", "cpu.weight"][version]))?;
-    equal((parent.ends_with(name), weight.trim()), (true, weights[version]))
+    equal((parent.ends_with(format!("pods/{name}")), weight.trim()), (true, weights[version]))
 }
 
 fn qos_class_weight_sums_its_pods() -> Result<(), Failed> {

@@ -80,7 +80,7 @@ impl Data {
             let names: BTreeSet<_> =
                 children.filter_map(|child| Some(child.file_name()?.to_str()?.to_owned())).collect();
             let is_pod_cgroup = |name: &&String| {
-                name.starts_with("pod-") || ["burstable", "besteffort", "helpers"].contains(&name.as_str())
+                name.starts_with("pod-") || ["pods", "burstable", "besteffort", "helpers"].contains(&name.as_str())
             };
             for name in names.iter().filter(is_pod_cgroup) {
                 cgroup.child(name).destroy()?;
