@@ -72,6 +72,9 @@ fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)
     // Best effort: a container or an unprivileged namespace may not allow it.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
     let _ = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(error) = skiff_daemon::memory::keep_code_resident() {
+        tracing::debug!("a shortage of memory may slow down the data plane: {error}");
+    }
     if let Err(error) = config.cgroup.enter() {
         tracing::warn!("the data plane process stays in the agent's cgroup, and may be stopped with it: {error}");
     }
