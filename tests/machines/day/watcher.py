@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from day.applications import is_service
-from day.machines import Production, SmallMachine
+from day.machines import Production
 from day.observations import Line, Observations, Period, Problem, Process, Sample
 from harness.bench import BINARY, CommandFailed
+from harness.small_machine import SmallMachine
 
 _PERIOD_SECONDS = 3
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")

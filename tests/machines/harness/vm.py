@@ -58,7 +58,7 @@ class VirtualMachine:
     AppArmor, swap and systemd-resolved, and systemd-networkd manages a device that leads nowhere.
     """
 
-    def __init__(self, directory, suite, files, kernel_flags="", bench=None, stock=False):
+    def __init__(self, directory, suite, files, kernel_flags="", bench=None, stock=False, memory_mib=2048):
         self.name, self._ids = suite, itertools.count()
         self._console, disk, control = (directory / f"{suite}.{kind}" for kind in ("console", "tar", "control"))
         texts = {"etc/systemd/system/guest.service": _GUEST_UNIT}
@@ -79,7 +79,8 @@ class VirtualMachine:
         self._monitor = directory / f"{suite}.monitor"
         options = [
             *(["-enable-kvm", "-cpu", "host"] if _has_kvm() else ["-cpu", "Nehalem", *clock]),
-            *("-M", "q35", "-m", "2048", "-nodefaults", "-display", "none", "-serial", f"file:{self._console}"),
+            *("-M", "q35", "-m", str(memory_mib), "-nodefaults", "-display", "none"),
+            *("-serial", f"file:{self._console}"),
             *("-kernel", system / "vmlinuz", "-initrd", system / "initrd.img", "-append", command_line),
             *("-drive", f"file={system}/root.ext4,format=raw,if=virtio,snapshot=on"),
             *("-drive", f"file={disk},format=raw,if=virtio,readonly=on"),
