@@ -202,6 +202,8 @@ pub struct PodClass {
     pub selection: NodeSelection,
     pub preferred: Vec<(i64, NodeTerm)>,
     pub tolerations: Tolerations,
+    /// It has a controller or a claim. A shortage must not block a failover, a deploy or the return to a volume.
+    pub runs_under_pressure: bool,
     pub near: Arc<[PodTerm]>,
     pub apart: Vec<PodTerm>,
     /// Preferred affinity terms with their weights, which are negative for anti-affinity.
@@ -283,6 +285,7 @@ impl PodClass {
             selection,
             preferred,
             tolerations,
+            runs_under_pressure: pod.identity.controller().is_some() || !pod.claims.is_empty(),
             storage,
             devices,
             images: Images::of_pod(spec),

@@ -5,6 +5,7 @@ use crate::class::{PodClass, Strategy};
 use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_objects::requirement::Labels;
+use skiff_types::taints::{ADMITS_UNDER_PRESSURE, lacking_resource};
 use skiff_types::{fencing, suspicion};
 use skiff_view::claims::is_excluded_from_storage;
 use skiff_view::{Pod, View};
@@ -57,6 +58,8 @@ fn placement(pod: &Pod) -> Option<Placement> {
 pub struct NodeFacts {
     pub labels: Labels,
     pub taints: Vec<Taint>,
+    /// The pressure taints of a node that admits pods in spite of them. For such pods, they are soft.
+    pub shortages: Vec<Taint>,
     pub cordoned: bool,
     pub allocatable: Amounts,
     pub pods_max: i64,
@@ -80,9 +83,16 @@ impl NodeFacts {
         let pods_max = allocatable.get("pods");
         allocatable.set("pods", 0);
 
+        let annotations = node.metadata.annotations.as_ref();
+        let admits = annotations.is_some_and(|annotations| annotations.contains_key(ADMITS_UNDER_PRESSURE));
+        let is_shortage =
+            |taint: &Taint| admits && taint.effect == "NoSchedule" && lacking_resource(&taint.key).is_some();
+        let (shortages, taints) = taints(node).into_iter().partition(is_shortage);
+
         Some(NodeFacts {
             labels: node.metadata.labels.clone().unwrap_or_default(),
-            taints: taints(node),
+            taints,
+            shortages,
             cordoned: spec.and_then(|spec| spec.unschedulable) == Some(true),
             allocatable,
             pods_max,

@@ -7,6 +7,7 @@ use crate::node::Node;
 use crate::storage::Storage;
 use skiff_objects::requirement::NodeTerm;
 use skiff_types::bug;
+use skiff_types::taints::lacking_resource;
 use std::fmt;
 
 /// The reason that a pod does not fit a node. `Display` uses kube-scheduler's wording, which users search for.
@@ -64,12 +65,7 @@ impl Reason<'_> {
 impl Reason<'static> {
     /// Only a node's own pressure taints are named. Any other key may be confidential.
     fn of_taint(key: &str) -> Reason<'static> {
-        match key {
-            "node.kubernetes.io/disk-pressure" => Reason::Pressure("disk space"),
-            "node.kubernetes.io/memory-pressure" => Reason::Pressure("memory"),
-            "node.kubernetes.io/pid-pressure" => Reason::Pressure("process IDs"),
-            _ => Reason::Taint,
-        }
+        lacking_resource(key).map_or(Reason::Taint, Reason::Pressure)
     }
 }
 
@@ -113,8 +109,12 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
             return reject(Reason::Cordoned);
         }
         let is_hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
-        let untolerated =
-            facts.taints.iter().filter(|taint| is_hard(&taint.effect) && !class.tolerations.tolerate(taint));
+        let shortages = facts.shortages.iter().filter(|_| !class.runs_under_pressure);
+        let untolerated = facts
+            .taints
+            .iter()
+            .chain(shortages)
+            .filter(|taint| is_hard(&taint.effect) && !class.tolerations.tolerate(taint));
         let reasons = untolerated.map(|taint| Reason::of_taint(&taint.key));
         if let Some(reason) = reasons.min_by_key(|reason| *reason == Reason::Taint)
             && !bug!("taints_ignored")

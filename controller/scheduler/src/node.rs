@@ -143,7 +143,9 @@ impl Nodes {
         let was_present = node.facts.is_some();
         let is_present = facts.is_some();
 
-        node.is_unrestricted = facts.as_ref().is_some_and(|facts| facts.taints.is_empty() && !facts.cordoned);
+        node.is_unrestricted = facts
+            .as_ref()
+            .is_some_and(|facts| facts.taints.is_empty() && facts.shortages.is_empty() && !facts.cordoned);
         node.allocatable = facts.as_ref().map(|facts| facts.allocatable.clone()).unwrap_or_default();
         node.pods_max = facts.as_ref().map_or(0, |facts| facts.pods_max);
         node.images = facts.as_ref().map(|facts| facts.images.sketch()).unwrap_or_default();

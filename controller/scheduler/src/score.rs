@@ -36,11 +36,8 @@ pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) ->
     if let Some(facts) = node.facts.as_ref().filter(|_| !node.is_unrestricted || !class.preferred.is_empty()) {
         let matching = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
         affinity = matching.map(|(weight, _)| weight).sum();
-        let soft = facts
-            .taints
-            .iter()
-            .filter(|taint| taint.effect == "PreferNoSchedule" && !class.tolerations.tolerate(taint));
-        soft_taints = soft.count() as u32;
+        let soft = facts.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule").chain(&facts.shortages);
+        soft_taints = soft.filter(|taint| !class.tolerations.tolerate(taint)).count() as u32;
     }
 
     let with_images = node.facts.as_ref().filter(|_| class.images.max_count_in(outline.images) > 0);

@@ -3,6 +3,19 @@
 use crate::meta::names;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
+/// Node annotation of an agent that admits pods with a controller or a claim in spite of its pressure conditions.
+pub const ADMITS_UNDER_PRESSURE: &str = "skiff.dev/admits-under-pressure";
+
+/// The resource that a node lacks, if this is the key of a pressure taint.
+pub fn lacking_resource(key: &str) -> Option<&'static str> {
+    match key {
+        "node.kubernetes.io/disk-pressure" => Some("disk space"),
+        "node.kubernetes.io/memory-pressure" => Some("memory"),
+        "node.kubernetes.io/pid-pressure" => Some("process IDs"),
+        _ => None,
+    }
+}
+
 /// Parses and validates `key[=value]:Effect`, the syntax of `kubectl taint`.
 pub fn parse(text: &str) -> Result<Taint, String> {
     const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

@@ -63,6 +63,10 @@ pub async fn forecast(
         let replicas = workload.replicas.or(workload.parallelism);
         for index in 0..replicas.unwrap_or(0) {
             let key = Key::new(&objects.api.namespace, format!("{} {index}", workload.service()));
+            // Only a pod with a controller may start on a node that has a shortage.
+            pod["metadata"]["ownerReferences"] = json!([
+                {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": key.name, "uid": key.name, "controller": true}
+            ]);
             cluster.add_pod(&key, pod.clone())?;
             let Some(nodes) = cluster.outlooks(&key) else { break };
             if let Some(best) = nodes.iter().find(|node| node.score.is_some()) {

@@ -154,6 +154,25 @@ fn round_robin_cycles_and_random_follows_the_generator() {
 }
 
 #[test]
+fn a_node_under_pressure_is_the_last_resort_of_a_service() {
+    let taint = json!({"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"});
+    let closed = node("n1", "4", json!({"taints": [taint]}));
+    let mut short = closed.clone();
+    short["metadata"]["annotations"] = json!({skiff_types::taints::ADMITS_UNDER_PRESSURE: "true"});
+    let rejection = "0/1 nodes are available: 1 node(s) had untolerated taint(s) for lack of memory";
+
+    for (nodes, pod, expected) in [
+        (vec![short.clone(), node("n2", "1", json!({}))], pod("p", "1", json!({})), "n2"),
+        (vec![short.clone()], pod("p", "1", json!({})), "n1"),
+        (vec![short], alone("p", "1", json!({})), rejection),
+        (vec![closed], pod("p", "1", json!({})), rejection),
+    ] {
+        let placed = place(&nodes, &[pod]).remove(0);
+        assert!(placed.starts_with(expected), "{placed}");
+    }
+}
+
+#[test]
 fn unschedulable_pod_gets_reasons() {
     let nodes = [
         node("n1", "1", json!({})),

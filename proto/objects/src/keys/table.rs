@@ -253,6 +253,8 @@ const WRITTEN_BY_SKIFF: &[Declaration] = &[
         "The agent serves the [names and addresses](../tasks/compose.md#names-and-addresses) of Compose services"),
     annotation("skiff.dev/applies-ulimits", &["Node"], &[Node, Administrators],
         "The agent applies `skiff.dev/ulimits`"),
+    annotation("skiff.dev/admits-under-pressure", &["Node"], &[Node, Administrators],
+        "During a [shortage](nodes.md#shortages), the node takes the pods that no other node can"),
     annotation("skiff.dev/ingress-ports", &["Node"], &[Node, Administrators], "The node's Ingress ports"),
     annotation("skiff.dev/lease-withheld", &["Node"], &[Controllers, Administrators],
         "The node is silent and gets no fencing lease; `revoked` if Ceph extends none either"),
