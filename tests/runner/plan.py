@@ -208,6 +208,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
         "systemd-debian13": of(systemd, "debian13"),
         "systemd": of(systemd, "not debian12 and not debian13"),
         "stock-debian": of("installation/test_stock_debian.py"),
+        "neighbours": of("nodes/test_neighbours.py"),
         "cgroup-v2-pods": of(cgroup_v2, "pods"),
         "cgroup-v2": of(cgroup_v2, "not pods"),
     }

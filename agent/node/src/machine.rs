@@ -11,6 +11,7 @@ use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::fencing::{FENCES, LEASES};
 use skiff_types::node_labels::is_restricted;
 use skiff_types::quantity::{Format, Quantity};
+use skiff_types::taints::ADMITS_UNDER_PRESSURE;
 use skiff_types::ulimits::APPLIES_ULIMITS;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,6 +37,7 @@ pub struct Machine {
     /// Pairs of page size and total bytes.
     huge_pages: Vec<(u64, u64)>,
     max_pods: u32,
+    admits_under_pressure: bool,
     kernel: String,
     os: String,
     boot_id: String,
@@ -149,6 +151,7 @@ impl Machine {
             allocatable,
             huge_pages: huge_pages.to_vec(),
             max_pods: options.settings.max_pods,
+            admits_under_pressure: pressure.admits_under_pressure(),
             node: node.to_owned(),
             addresses: addresses.to_vec(),
             external_ips: options.network.node_external_ip.clone(),
@@ -209,7 +212,8 @@ impl Machine {
 
         // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
         let annotations = json!({
-            FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true"
+            FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true",
+            ADMITS_UNDER_PRESSURE: self.admits_under_pressure.then_some("true"),
         });
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }

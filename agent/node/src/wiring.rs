@@ -153,8 +153,8 @@ fn spawn_pod_tasks(
         .with(pods.streams().clone())
         .spawn("ceph-pod-restarts", move |pods| storage::restart_broken_pods(agent, pods));
     tasks
-        .with((pods.streams().clone(), history.clone()))
-        .spawn("health", move |(pods, history)| health::run(agent, pods, history));
+        .with((pods.streams().clone(), pods.shortages(), history.clone()))
+        .spawn("health", move |(pods, shortages, history)| health::run(agent, pods, shortages, history));
     tasks.with(history.clone()).spawn("history", History::record);
     api.spawn("usage", move |kubelet| kubelet::report_usage(kubelet, link, history.clone()));
     api.spawn("streams", move |kubelet| streams::serve(agent, kubelet, admin.clone()));

@@ -13,6 +13,7 @@ use crate::life::lease::{Lease, LeaseHolder};
 use crate::logging::{self, FailureLimiter};
 use crate::pressure::conditions::PressureState;
 use crate::pressure::config::PressureConfig;
+use crate::pressure::shortage_log::ShortageLog;
 use crate::report::Report;
 use crate::spec::bounds::ContainerDefaults;
 use crate::spec::ephemeral;
@@ -27,6 +28,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_runtime::Runtime;
 use skiff_volumes::VolumeManager;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -119,12 +121,15 @@ pub struct Context {
     pub running: RunningPods,
     /// Current node pressure, and the pods selected for eviction.
     pub strain: watch::Sender<PressureState>,
+    pub shortages: Arc<ShortageLog>,
     /// Recently reported events.
     pub events: Mutex<EventRecorder>,
     /// Recently logged failures.
     pub failures: Mutex<FailureLimiter>,
     /// Wakes the task that protects the images of kept layers.
     pub kept_layers_evicted: tokio::sync::Notify,
+    /// The UIDs of the pods whose kept layers an eviction is about to delete. No successor may take those over.
+    pub doomed_layers: Mutex<BTreeSet<String>>,
     pub build_caches: Arc<BuildCaches>,
 }
 

@@ -99,6 +99,7 @@ pub use objects::{Key, ObjectMap};
 pub use pressure::conditions::{NodeCondition, Pressure};
 pub use pressure::config::{ImageGc, PressureConfig};
 pub use pressure::reserved::{InvalidReservation, Reserved};
+pub use pressure::shortage_log::ShortageLog;
 pub use pressure::signals::Memory;
 pub use pressure::soft::{GracePeriods, InvalidGracePeriods, SoftEviction};
 pub use pressure::thresholds::{InvalidBound, InvalidThresholds, Thresholds};

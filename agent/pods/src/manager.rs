@@ -23,6 +23,7 @@ use crate::logging::name;
 use crate::objects::Key;
 use crate::orphans;
 use crate::pressure::conditions::{PressureState, Shutdown};
+use crate::pressure::shortage_log::ShortageLog;
 use crate::report::Report;
 use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::{PodPaths, identity};
@@ -78,9 +79,11 @@ impl PodManager {
             occupancy: Arc::default(),
             running: Default::default(),
             strain: watch::Sender::new(PressureState::default()),
+            shortages: Arc::default(),
             events: Mutex::default(),
             failures: Mutex::default(),
             kept_layers_evicted: Default::default(),
+            doomed_layers: Mutex::default(),
         });
 
         let directory = PodDirectory::default();
@@ -124,6 +127,10 @@ impl PodManager {
 
     pub fn build_pods(&self) -> BuildPods {
         BuildPods { ctx: self.ctx.clone(), directory: self.directory.clone() }
+    }
+
+    pub fn shortages(&self) -> Arc<ShortageLog> {
+        self.ctx.shortages.clone()
     }
 
     pub fn layer_moves(&self) -> Arc<LayerMoves> {

@@ -84,12 +84,13 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
 
     if is_full && has_pressure(seen, name) {
         problem.severity = Severity::Critical;
-        problem.action = Some("removes unused images, evicts pods, and starts no new ones there".into());
+        problem.action =
+            Some("removes unused images, evicts pods whose own files fill it, and prefers other nodes".into());
     }
     Some(problem.with_evidence([usage(&disk.space)]))
 }
 
-/// The condition outlasts the shortage by some minutes, and an agent may have stricter thresholds or be too old to
+/// The condition outlasts the shortage, and an agent may have stricter thresholds or be too old to
 /// report its disk.
 fn pressure_problem(seen: &Observations, name: &str) -> Option<Problem> {
     if !has_pressure(seen, name) {
@@ -97,8 +98,8 @@ fn pressure_problem(seen: &Observations, name: &str) -> Option<Problem> {
     }
 
     let subject = Subject::machine(name);
-    let summary = format!("node {name} has had too little disk space, and takes no new pods");
-    let next_step = "it takes pods again 5 minutes after its free space has passed the eviction threshold";
+    let summary = format!("node {name} has had too little disk space, and new pods avoid it");
+    let next_step = "free space on it; this ends once its free space has stayed above the eviction threshold";
     let is_observed = seen.nodes.get(name).is_some_and(|node| node.health.is_some());
     let began = seen.view.nodes.get(&Key::new("", name)).and_then(|node| condition(node, "DiskPressure"));
     let began = began.and_then(|pressure| pressure.last_transition_time.as_ref()).map_or(seen.now, |time| time.0);

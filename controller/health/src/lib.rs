@@ -35,6 +35,7 @@ mod resolvers;
 mod risks;
 mod schedules;
 mod servers;
+mod shortages;
 mod sites;
 pub mod storage;
 pub mod tasks;
@@ -86,6 +87,7 @@ pub fn evaluate(seen: &Observations, tenants: &TenantHealth, memory: &Memory) ->
 
 fn evaluate_machines<'o>(seen: &'o Observations, report: &mut Report, findings: &mut Findings<'_>) -> Absent<'o> {
     let absent = machines::evaluate(seen, findings);
+    shortages::evaluate(seen, &absent, findings);
     disks::evaluate(seen, findings);
     servers::evaluate(seen, &absent, findings);
     report.cut_off = paths::evaluate(seen, &absent, findings);

@@ -1,4 +1,4 @@
-//! Problems of nodes: lost, not Ready, under pressure, or with a fault of the host.
+//! Problems of nodes: lost, not Ready, or with a fault of the host.
 
 use crate::findings::{Findings, ago};
 use crate::observations::{Contact, Observations};
@@ -157,14 +157,6 @@ fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Probl
         let summary = format!("node {name} does not report its disks, ports and paths");
         let next_step = "wait if its agent has just started; if it runs an older release, run `skiff upgrade`";
         problems.push(new(Kind::NotObserved, Severity::Unknown, seen.now, summary, next_step));
-    }
-
-    for (kind, resource) in [("MemoryPressure", "memory"), ("PIDPressure", "process IDs")] {
-        let Some(pressure) = condition(node, kind).filter(|pressure| pressure.status == "True") else { continue };
-        let summary = format!("node {name} is short of {resource}");
-        let next_step = "find the largest pods with `kubectl top pods -A`, and give them limits or add a machine";
-        let problem = new(Kind::NodePressure, Severity::Warning, since(pressure, seen.now), summary, next_step);
-        problems.push(Problem { action: Some("evicts pods while the shortage lasts".into()), ..problem });
     }
 
     let has_ingresses = seen.view.served_ingresses().next().is_some() && !ingress::ports(node).is_empty();

@@ -17,6 +17,7 @@ pub mod process_monitor;
 pub mod prospect;
 pub mod received;
 mod report;
+pub mod shortage;
 pub mod text;
 
 pub use problem::{Kind, Problem, Severity, Subject, SubjectKind};

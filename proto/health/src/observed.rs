@@ -5,6 +5,7 @@ use crate::Problem;
 use crate::disk::{DiskHealth, Space};
 use crate::placement::Placement;
 use crate::process::BusyProcess;
+use crate::shortage::NodeShortage;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_base::redact::redact;
@@ -25,6 +26,7 @@ pub struct NodeHealth {
     pub disks: Vec<DiskHealth>,
     /// The volumes that have a size of their own.
     pub volumes: Vec<VolumeSpace>,
+    pub shortages: Vec<NodeShortage>,
     pub closed_ports: Vec<ClosedPort>,
     /// Whether CNI plugins connect its pods. Skiff cannot tell whether they enforce NetworkPolicies.
     pub uses_cni: bool,

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct PressureArgs {
-    /// Hard eviction thresholds for memory, disk and PIDs: SIGNAL<AMOUNT or SIGNAL<PERCENT%. Unlisted signals are
-    /// ignored; empty disables all
-    #[arg(long, value_name = "THRESHOLDS", default_value_t)]
-    eviction_hard: Thresholds,
+    /// Evict pods below these thresholds, as the kubelet does: SIGNAL<AMOUNT or SIGNAL<PERCENT%. Unlisted signals are
+    /// ignored; empty disables all [default: act on the pod that grew, below 100Mi of memory, 5% of a disk or 10% of
+    /// PIDs]
+    #[arg(long, value_name = "THRESHOLDS")]
+    eviction_hard: Option<Thresholds>,
     /// Soft eviction thresholds, which evict pods only after a grace period
     #[arg(long, value_name = "THRESHOLDS", default_value = "")]
     eviction_soft: Thresholds,
@@ -23,9 +24,10 @@ pub struct PressureArgs {
     /// Resources reserved for the host, e.g. cpu=500m,memory=1Gi,ephemeral-storage=10Gi
     #[arg(long, value_name = "AMOUNTS", default_value_t)]
     system_reserved: Reserved,
-    /// How long the node reports a pressure condition after the pressure has ended
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = skiff_types::duration::parse_or_seconds)]
-    eviction_pressure_transition_period: Duration,
+    /// How long the node reports a pressure condition, and takes no new pods, after the pressure has ended [default:
+    /// 10s, and it takes the pods that no other node can]
+    #[arg(long, value_name = "DURATION", value_parser = skiff_types::duration::parse_or_seconds)]
+    eviction_pressure_transition_period: Option<Duration>,
     /// Disk usage (%) at which image garbage collection starts; 100 disables it
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u8).range(0..=100))]
     image_gc_high_threshold: u8,
@@ -52,10 +54,11 @@ impl PressureArgs {
         }
 
         Ok(PressureConfig {
-            eviction_hard: self.eviction_hard,
+            has_own_thresholds: self.eviction_hard.is_some() || eviction_soft.thresholds != Thresholds::none(),
+            eviction_hard: self.eviction_hard.unwrap_or_default(),
             eviction_soft,
             reserved: self.system_reserved,
-            transition_period: self.eviction_pressure_transition_period,
+            own_transition_period: self.eviction_pressure_transition_period,
             image_gc: ImageGc { high_percent: high, low_percent: low },
         })
     }
@@ -84,6 +87,16 @@ mod tests {
             read(&["--eviction-hard=", "--image-gc-high-threshold=100"].map(String::from)),
             Ok(PressureConfig::none())
         );
+
+        for (flags, evicts, admits) in [
+            ("--system-reserved=cpu=1", false, true),
+            ("--eviction-hard=memory.available<100Mi", true, false),
+            ("--eviction-soft=pid.available<5 --eviction-soft-grace-period=pid.available=1s", true, false),
+            ("--eviction-pressure-transition-period=10s", false, false),
+        ] {
+            let config = read(&flags.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
+            assert_eq!((config.has_own_thresholds, config.admits_under_pressure()), (evicts, admits), "{flags}");
+        }
 
         for (flag, expected) in [
             ("--eviction-hard=memory.free<1Gi", "\"memory.free\" is not a signal; use one of memory.available"),

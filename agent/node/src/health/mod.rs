@@ -27,7 +27,7 @@ use skiff_health::observed::{
 use skiff_health::process::BusyProcess;
 use skiff_network::firewall::{Admission, Bypass};
 use skiff_objects::ingress;
-use skiff_pods::PodDirectory;
+use skiff_pods::{PodDirectory, ShortageLog};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,11 +56,16 @@ struct Latest {
 }
 
 /// Each measurement has its own loop, so that one which hangs on a disk or a path delays no report.
-pub async fn run(agent: &'static Agent, pods: PodDirectory, history: Arc<History>) -> TaskResult {
+pub async fn run(
+    agent: &'static Agent,
+    pods: PodDirectory,
+    shortages: Arc<ShortageLog>,
+    history: Arc<History>,
+) -> TaskResult {
     let latest = Latest::default();
 
     let Err(error) = tokio::select! {
-        stopped = report(agent, &latest) => stopped,
+        stopped = report(agent, &latest, &shortages) => stopped,
         stopped = check_listeners(agent, pods.clone(), &latest) => stopped,
         stopped = paths::monitor(agent, &latest.unreachable) => stopped,
         stopped = images::monitor(agent, &latest.unavailable_images) => stopped,
@@ -74,7 +79,7 @@ fn describe(Bypass { port, protocol, firewall, chain, condition }: Bypass) -> By
     BypassedDenial { port: format!("{port}/{}", protocol.as_str()), firewall, chain, condition }
 }
 
-async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
+async fn report(agent: &Agent, latest: &Latest, shortages: &ShortageLog) -> anyhow::Result<Infallible> {
     let paths = [agent.options.data_dir.clone(), agent.link.dir().join("volumes")];
     let mut monitors = paths.map(DiskMonitor::new);
     let mut unreachable = latest.unreachable.subscribe();
@@ -93,6 +98,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             now: jiff::Timestamp::now(),
             disks,
             volumes: truncate_entries(&latest.volumes.borrow()),
+            shortages: shortages.report(),
             closed_ports: truncate_entries(&closed_ports.borrow_and_update()),
             uses_cni: agent.options.network.cni_dir.is_some(),
             failing_backends: truncate_entries(&failing_backends),

@@ -103,7 +103,7 @@ pub fn settings(config: &PodsConfig) -> Value {
         "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true}},
         "authorization": {"mode": "Webhook"},
         "evictionHard": pressure.eviction_hard.texts().collect::<HashMap<_, _>>(),
-        "evictionPressureTransitionPeriod": format!("{}s", pressure.transition_period.as_secs_f64()),
+        "evictionPressureTransitionPeriod": format!("{}s", pressure.transition_period().as_secs_f64()),
         "imageGCHighThresholdPercent": pressure.image_gc.high_percent,
         "imageGCLowThresholdPercent": pressure.image_gc.low_percent,
     }})

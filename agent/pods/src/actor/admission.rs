@@ -32,7 +32,9 @@ impl PodActor {
         }
 
         let rejection = rejection.or_else(|| huge_pages::rejection(self.pod(), self.ctx.deps.runtime.huge_pages()));
-        let mut rejection = rejection.or_else(|| self.shutdown_rejection()).or_else(|| pressure.rejection(self.pod()));
+        let mut rejection = rejection
+            .or_else(|| self.shutdown_rejection())
+            .or_else(|| pressure.rejection(self.pod(), &self.ctx.config.pressure));
         // A pod with allocated resources was admitted by an earlier agent.
         if rejection.is_none() && self.observed.given.is_empty() {
             rejection = self.reserve_or_reject().await;

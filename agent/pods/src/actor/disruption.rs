@@ -1,12 +1,14 @@
-//! Node-initiated pod termination: storage limits, node-pressure eviction and graceful shutdown.
+//! Node-initiated pod termination: storage limits, shortages of the node and graceful shutdown.
 
 use super::PodActor;
 use crate::context::now_ms;
 use crate::eviction::shutdown::{self, KILLED, REJECTED, TERMINATED, WITHDRAWAL_MAX};
-use crate::life::observed::{Sandbox, Stage, Suspension};
+use crate::life::observed::{Exit, Sandbox, Stage, Suspension};
 use crate::life::plan::{Action, EVICTED};
 use crate::life::restart::restarts;
+use crate::logging::spawn_step;
 use crate::outcome::PodOutcome;
+use crate::pressure::conditions::MemoryKill;
 use crate::spec::critical::{Tier, is_static};
 use crate::spec::translate::identity;
 use k8s_openapi::api::core::v1::Container;
@@ -30,6 +32,9 @@ impl PodActor {
         if let Some(eviction) = pressure_state.evicted.filter(|eviction| eviction.uid == identity(self.pod()).uid) {
             self.disrupt(EVICTED, &eviction.message, eviction.grace_seconds).await;
         }
+        if let Some(kill) = pressure_state.killed.filter(|kill| kill.uid == identity(self.pod()).uid) {
+            self.kill_for_memory(kill);
+        }
         if let Some(shutdown) = pressure_state.shutdown.filter(|shutdown| Tier::of(self.pod()) <= shutdown.tier) {
             let grace_seconds = shutdown::grace_limit(self.pod(), shutdown);
             let is_active = self.observed.end.is_none() && self.removal_reason().is_none();
@@ -42,6 +47,39 @@ impl PodActor {
                 self.disrupt(TERMINATED, message, grace_seconds).await;
             }
         }
+    }
+
+    /// Kills a container as the kernel would. A graceful exit would count as a success, and could need more memory.
+    fn kill_for_memory(&mut self, kill: MemoryKill) {
+        let Some(sandbox) = self.sandbox.clone().filter(|_| self.memory_kill(&kill.container_id).is_none()) else {
+            return;
+        };
+
+        let id = kill.container_id.clone();
+        self.last_memory_kill = Some(kill);
+        spawn_step(async move {
+            if let Err(error) = sandbox.signal(&id, libc::SIGKILL, true).await {
+                tracing::debug!("the container has exited before the node could kill it: {error}");
+            }
+        });
+    }
+
+    /// The node's reason to kill this instance, if it has.
+    pub(super) fn memory_kill(&self, id: &str) -> Option<&MemoryKill> {
+        self.last_memory_kill.as_ref().filter(|kill| kill.container_id == id)
+    }
+
+    pub(super) async fn report_memory_kill(&self, name: &str, exit: &Exit) {
+        let chosen = self.memory_kill(&exit.id);
+        if exit.lacked_node_memory && chosen.is_none() {
+            self.ctx.shortages.note_kernel_kill(self.pod());
+        }
+
+        let message = match chosen {
+            Some(kill) => format!("Container {name} was killed because it ran out of memory. {}", kill.message),
+            None => format!("Container {name} was killed because it ran out of memory"),
+        };
+        self.ctx.report_event(self.pod(), Some(name), true, "OOMKilled", message).await;
     }
 
     pub(super) fn is_suspended(&self) -> bool {

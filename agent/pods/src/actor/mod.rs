@@ -102,6 +102,7 @@ impl PodActor {
             storage: None,
             data_watch: None,
             pressure_state,
+            last_memory_kill: None,
             live: BTreeMap::new(),
             measured_ports: watch::Sender::default(),
             reported: PodStatus::default(),
@@ -501,6 +502,7 @@ impl PodActor {
         let lacks_space = self.pressure_state.borrow().pressure.disk;
         let is_evicted_for_storage =
             lacks_space && self.observed.end.as_ref().is_some_and(|outcome| outcome.reason == EVICTED);
+        self.ctx.doomed_layers.lock().extend(is_evicted_for_storage.then(|| identity(self.pod()).uid));
 
         let ctx = self.ctx.clone();
         let pod = self.pod().clone();
@@ -517,6 +519,8 @@ impl PodActor {
             }
 
             kept_layers::release(&ctx, &pod, is_evicted_for_storage);
+            ctx.doomed_layers.lock().remove(&identity(&pod).uid);
+
             if let Some(dir) = unused_volumes_dir {
                 let discarded =
                     spawn_blocking_step(move || dir.exists().then(|| ctx.deps.runtime.trash().discard(&dir))).await;

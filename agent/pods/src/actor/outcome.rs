@@ -4,18 +4,20 @@ use super::decisions::RestartReason;
 use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::eviction::limit_events::report_pid_limit;
+use crate::eviction::shutdown::KILLED;
 use crate::life::addresses::PodIps;
 use crate::life::backoff::Backoff;
 use crate::life::backoff::DOCKER_RESET_AFTER_MS;
 use crate::life::listening::reports_ports;
 use crate::life::observed::{Exit, Sandbox, Stage, Volumes};
 use crate::life::plan::EVICTED;
-use crate::life::restart::{restarts, start_over};
+use crate::life::restart::{restarts, start_over, stays_exited};
 use crate::logging::spawn_step;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
-use crate::spec::docker::{keeps_files, stays_exited};
+use crate::spec::docker::keeps_files;
 use crate::spec::ephemeral;
 use crate::spec::resources::containers;
+use crate::spec::resources::has_memory_limit;
 use crate::spec::translate::container_id;
 use crate::spec::translate::identity;
 use crate::steps::preconditions::Blocked;
@@ -78,8 +80,7 @@ impl PodActor {
 
             if let Some(exit) = exit {
                 if exit.reason == "OOMKilled" {
-                    let cause = format!("Container {name} was killed because it ran out of memory");
-                    self.ctx.report_event(self.pod(), Some(&name), true, "OOMKilled", cause).await;
+                    self.report_memory_kill(&name, &exit).await;
                 }
                 if exit.code != 0 && sandbox.denied_forks(&id) > 0 {
                     report_pid_limit(&self.ctx, self.pod()).await;
@@ -137,7 +138,9 @@ impl PodActor {
     }
 
     fn exit_from_runtime(&self, name: &str, attempt: u32, exited: &skiff_runtime::ContainerState) -> Exit {
-        let reason = match (exited.oom_killed, exited.exit_code) {
+        let was_chosen = self.memory_kill(&exited.id).is_some() && exited.exit_code == KILLED;
+        let was_hit = exited.oom_killed && exited.exit_code == KILLED && !has_memory_limit(self.pod(), name);
+        let reason = match (exited.oom_killed || was_chosen, exited.exit_code) {
             (true, _) => "OOMKilled",
             (false, 0) => "Completed",
             _ => "Error",
@@ -160,6 +163,7 @@ impl PodActor {
             started_ms: exited.started_ms,
             finished_ms: exited.finished_ms,
             hook_failure: None,
+            lacked_node_memory: was_chosen || was_hit,
         }
     }
 
@@ -167,9 +171,12 @@ impl PodActor {
         exit.hook_failure = self.live.remove(name).and_then(|tasks| tasks.hook_failure);
         let restart_count = self.seen(name).restarts;
         let will_restart = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
-            && !stays_exited(self.pod(), name, exit.code, restart_count);
+            && !stays_exited(self.pod(), name, &exit, restart_count);
         self.log_exit(name, &exit, will_restart);
-        if keeps_files(self.pod()) && exit.finished_ms.saturating_sub(exit.started_ms) >= DOCKER_RESET_AFTER_MS {
+        // A leak needs longer than that to fill the node, and would never be slowed down.
+        let has_run_well =
+            exit.finished_ms.saturating_sub(exit.started_ms) >= DOCKER_RESET_AFTER_MS && !exit.lacked_node_memory;
+        if keeps_files(self.pod()) && has_run_well {
             self.seen(name).backoff = Default::default();
         }
 

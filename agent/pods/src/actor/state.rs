@@ -6,7 +6,7 @@ use crate::life::backoff::Backoff;
 use crate::life::fit::Occupant;
 use crate::life::listening::MeasuredPorts;
 use crate::life::observed::ObservedPod;
-use crate::pressure::conditions::PressureState;
+use crate::pressure::conditions::{MemoryKill, PressureState};
 use crate::probes::probe::ProbeUpdate;
 use crate::spec::translate::PodPaths;
 use crate::steps::preconditions::Blocked;
@@ -90,6 +90,7 @@ pub struct PodActor {
     pub(super) data_watch: Option<AbortOnDropHandle<()>>,
     /// Signals evictions and node shutdown.
     pub(super) pressure_state: watch::Receiver<PressureState>,
+    pub(super) last_memory_kill: Option<MemoryKill>,
     pub(super) live: BTreeMap<String, ContainerTasks>,
     /// The node sends the ports on which the pod listens here.
     pub(super) measured_ports: watch::Sender<MeasuredPorts>,

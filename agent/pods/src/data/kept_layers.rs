@@ -76,8 +76,9 @@ fn has_active_pod(state: &DesiredState, dir: &Path) -> bool {
     active_pods(state).any(|pod| pod.metadata.uid.as_deref() == Some(name(dir)))
 }
 
+/// The sandbox of an evicted pod counts until its layers are deleted.
 fn has_sandbox(ctx: &Context, dir: &Path) -> bool {
-    ctx.deps.runtime.pod_dir(name(dir)).exists()
+    ctx.deps.runtime.pod_dir(name(dir)).exists() || ctx.doomed_layers.lock().contains(name(dir))
 }
 
 /// Whether a pod may still write to the directory.

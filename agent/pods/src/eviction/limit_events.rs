@@ -1,8 +1,9 @@
-//! Emits events for containers that hit their PID or log limit, which the kernel and the pod's shim process (helper)
-//! enforce silently.
+//! Emits events for what the kernel and the pod's shim process (helper) do silently: they enforce a container's PID and
+//! log limits, and on cgroup v1 they kill one of its processes for lack of memory.
 
-use crate::context::Context;
+use crate::context::{Context, now_ms};
 use crate::logging;
+use crate::spec::resources::has_memory_limit;
 use crate::streams::directory::PodDirectory;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_daemon::tasks::TaskResult;
@@ -18,10 +19,13 @@ const LOG_SPAN_MIN: Duration = Duration::from_secs(60);
 
 /// Polls until the agent stops.
 pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
+    let started_ms = now_ms();
     let mut denied_forks = BTreeMap::new();
+    let mut oom_kills = BTreeMap::new();
     loop {
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         let previous_forks = std::mem::take(&mut denied_forks);
+        let previous_kills = std::mem::take(&mut oom_kills);
         for (_, pod) in directory.all() {
             for (name, container) in &pod.containers {
                 let (Some(sandbox), Some(id)) = (&pod.sandbox, &container.running) else { continue };
@@ -30,7 +34,18 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
                 if forks > previous_forks.get(&key).copied().unwrap_or(0) {
                     report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
                 }
-                denied_forks.insert(key, forks);
+                denied_forks.insert(key.clone(), forks);
+
+                // On v2 the whole container exits, which is reported then.
+                if !ctx.deps.runtime.is_unified() {
+                    let kills = sandbox.container_cgroup(id).oom_kills();
+                    let is_adopted = container.started_ms.is_some_and(|at_ms| at_ms < started_ms);
+                    let known = previous_kills.get(&key).copied().unwrap_or(if is_adopted { kills } else { 0 });
+                    if kills > known {
+                        report_oom_kill(&ctx, &pod.object, name).instrument(logging::span(&pod.object)).await;
+                    }
+                    oom_kills.insert(key, kills);
+                }
 
                 if container.log.as_ref().is_some_and(|log| is_flooding(log, ctx.config.bounds.log_files)) {
                     let message = format!("Container {name} logs so much that only its most recent output is retained");
@@ -42,6 +57,15 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
             tokio::task::coop::consume_budget().await;
         }
     }
+}
+
+async fn report_oom_kill(ctx: &Context, pod: &Pod, name: &str) {
+    if !has_memory_limit(pod, name) {
+        ctx.shortages.note_kernel_kill(pod);
+    }
+
+    let message = format!("A process of container {name} was killed because it ran out of memory");
+    ctx.event(pod, Some(name), true, "OOMKilled", message).await;
 }
 
 pub async fn report_pid_limit(ctx: &Context, pod: &Pod) {

@@ -1,24 +1,29 @@
 //! Acts on a shortage of memory, disk space or PIDs, and on a shutdown.
 //!
 //! ```text
+//!   monitor       the loop: conditions, and what to free next
 //!   gc            removes unused images and logs
 //!   build_cache   frees the cache of `skiff build`
+//!   memory        samples each container ─► growth, ceiling, oom_scores
 //!   usage         resource usage per pod
-//!   ranking       usage ─► eviction order and message
 //!   unowned       kept layers without a pod, as candidates for eviction
-//!   monitor       the eviction loop
-//!   limit_events  events for containers that hit their own limits
+//!   victims       kills the victim's container, or evicts its pod
+//!   limit_events  events for limits that the kernel enforces silently
 //!   shutdown      graceful node shutdown
 //! ```
 //!
-//! The ranking and the messages match the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
+//! The messages match the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
 
 mod build_cache;
+mod ceiling;
 pub mod gc;
+mod growth;
 pub mod limit_events;
+mod memory;
 pub mod monitor;
 pub mod namespace_caches;
-pub mod ranking;
+mod oom_scores;
 pub mod shutdown;
 pub mod unowned;
 pub mod usage;
+mod victims;

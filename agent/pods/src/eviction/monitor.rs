@@ -2,30 +2,30 @@
 
 use super::build_cache::{self, Amount};
 use super::gc::{self, GcOutcome};
-use super::{ranking, unowned, usage};
+use super::victims::Victims;
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
-use crate::data::{kept_layers, trash};
+use crate::data::trash;
 use crate::life::plan::EVICTED_GRACE_SECONDS;
-use crate::objects::Key;
-use crate::pressure::conditions::{Eviction, Pressure, Transitions};
+use crate::pressure::conditions::{Pressure, Transitions};
 use crate::pressure::config::used_percent;
+use crate::pressure::shortage_log::Stop;
 use crate::pressure::signals::{Signal, SignalReadings};
 use crate::pressure::soft::ShortageTimers;
 use crate::pressure::thresholds::{Shortage, Thresholds};
 use crate::report::Report;
 use crate::streams::directory::PodDirectory;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_types::compose::KEEP_FILES;
-use std::collections::BTreeSet;
+use skiff_health::shortage::Lack;
+use skiff_runtime::cgroup::Cgroup;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval. Each poll reads a few small files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for an evicted pod before evicting another, as in the kubelet.
-const EVICTION_WAIT_MS: u64 = 30_000;
+/// How long a shortage stays in the list of problems after its end, so that a recurring one is a single problem.
+const REPORTED_FOR: Duration = Duration::from_secs(300);
 /// How long to wait for a pull that blocks image GC before evicting pods instead.
 const PULL_WAIT_MS: u64 = 30_000;
 /// Retry delay when nothing could be reclaimed.
@@ -34,14 +34,6 @@ const RETRY_DELAY_MS: u64 = 10_000;
 const GC_RETRY_MS: u64 = 300_000;
 /// How often the build cache is pruned during a shortage.
 const BUILD_PRUNE_RETRY_MS: u64 = 30_000;
-
-/// An evicted pod that has not terminated yet.
-struct PendingEviction {
-    key: Key,
-    uid: String,
-    /// The deadline for waiting on it, without the grace period.
-    until_ms: u64,
-}
 
 struct PressureMonitor {
     ctx: Arc<Context>,
@@ -52,30 +44,36 @@ struct PressureMonitor {
     active_thresholds: Thresholds,
     /// The grace period for the next eviction.
     grace_seconds: u64,
-    /// The pod being evicted.
-    evicting: Option<PendingEviction>,
-    /// The UIDs of the evicted pods that still have a sandbox. Evicting one again would free nothing.
-    evicted: BTreeSet<String>,
+    victims: Victims,
     /// Since when a pull has blocked image GC.
     busy_since_ms: Option<u64>,
-    retry_at_ms: u64,
+    /// When to try again after nothing could be reclaimed, and how much each signal had available then.
+    retry: (u64, Vec<Shortage>),
     next_image_gc_ms: u64,
     next_build_prune_ms: u64,
 }
 
 /// Runs until the agent stops.
 pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
+    if let Err(error) = skiff_daemon::memory::keep_code_resident() {
+        tracing::debug!("a shortage of memory may slow down this process: {error}");
+    }
+
+    // An earlier agent may have set a ceiling under other flags.
+    if let Some(Err(error)) = ctx.deps.runtime.pods_cgroup().map(Cgroup::lift_memory_limit) {
+        tracing::warn!("the memory limit of all pods together may be outdated: {error}");
+    }
+
     let mut monitor = PressureMonitor {
+        victims: Victims::new(ctx.clone(), directory.clone()),
         ctx,
         directory,
         transitions: Transitions::default(),
         timers: ShortageTimers::default(),
         active_thresholds: Thresholds::none(),
         grace_seconds: EVICTED_GRACE_SECONDS,
-        evicting: None,
-        evicted: BTreeSet::new(),
         busy_since_ms: None,
-        retry_at_ms: 0,
+        retry: (0, Vec::new()),
         next_image_gc_ms: 0,
         next_build_prune_ms: 0,
     };
@@ -98,7 +96,8 @@ impl PressureMonitor {
             readings = observe();
         }
 
-        let pressure = self.update_thresholds(&readings, now);
+        let kernel_shortage = self.watch_memory(&readings).await;
+        let pressure = self.update_thresholds(&readings, kernel_shortage, now);
         let mut shortages = self.active_thresholds.shortages(&readings);
         self.report_conditions(pressure).await;
 
@@ -110,30 +109,49 @@ impl PressureMonitor {
             self.collect_images(&readings, now).await;
         }
 
-        if self.retry_at_ms > now || self.is_evicting(now) {
+        if !pressure.disk {
+            self.victims.end_disk_shortage();
+        }
+        if self.victims.is_waiting(self.grace_seconds) {
             return;
         }
-        for shortage in &shortages {
-            if self.reclaim(shortage, readings.has_separate_image_fs, now).await {
+
+        let is_retry_due = self.is_retry_due(&shortages, now);
+        for shortage in shortages.iter().filter(|shortage| is_retry_due || shortage.signal == Signal::Memory) {
+            if self.reclaim(shortage, &readings, now).await {
                 return;
             }
         }
-        if !shortages.is_empty() {
-            self.retry_at_ms = now + RETRY_DELAY_MS;
+        if is_retry_due && !shortages.is_empty() {
+            self.retry = (now + RETRY_DELAY_MS, shortages);
         }
     }
 
-    /// Deletes the build cache before a shortage of its disk becomes a condition. Returns whether it has tried.
+    /// Measuring the pods' files is expensive, so it waits unless a shortage is getting worse.
+    fn is_retry_due(&self, shortages: &[Shortage], now: u64) -> bool {
+        let (due_ms, earlier) = &self.retry;
+        let has_worsened = |shortage: &Shortage| {
+            let earlier = earlier.iter().find(|earlier| earlier.signal == shortage.signal);
+            earlier.is_none_or(|earlier| earlier.available.saturating_sub(shortage.available) > shortage.threshold / 10)
+        };
+        *due_ms <= now || shortages.iter().any(has_worsened)
+    }
+
+    /// Deletes build caches before a shortage of their disk becomes a condition. Returns whether it has tried.
     async fn release_build_cache(&mut self, readings: &SignalReadings, now: u64) -> bool {
         let config = &self.ctx.config;
-        if self.next_build_prune_ms > now || !gc::lacks_node_disk(&config.pressure, readings) {
+        let lacks_disk = gc::lacks_node_disk(&config.pressure, readings);
+        let disk = readings.amounts.get(&Signal::NodeFs);
+        if !lacks_disk && !disk.is_some_and(|disk| config.pressure.image_gc.leaves_no_room_for_deploys(*disk)) {
             return false;
         }
 
-        self.next_build_prune_ms = now + BUILD_PRUNE_RETRY_MS;
-        build_cache::prune(config, &config.root_dir, Amount::All).await;
         if let Err(error) = super::namespace_caches::clear(&self.ctx.build_caches).await {
-            tracing::warn!("low disk space: cannot remove the namespaces' build caches: {error}");
+            tasks::report_item_error(&format_args!("removing the namespaces' build caches: {error}"));
+        }
+        if lacks_disk && self.next_build_prune_ms <= now {
+            self.next_build_prune_ms = now + BUILD_PRUNE_RETRY_MS;
+            build_cache::prune(config, &config.root_dir, Amount::All).await;
         }
         true
     }
@@ -153,8 +171,8 @@ impl PressureMonitor {
             .unwrap_or(false)
     }
 
-    /// Updates the active thresholds, and returns the node's conditions.
-    fn update_thresholds(&mut self, readings: &SignalReadings, now: u64) -> Pressure {
+    /// Updates the active thresholds, and returns the node's conditions. Those also show a `past` shortage.
+    fn update_thresholds(&mut self, readings: &SignalReadings, past: Option<Shortage>, now: u64) -> Pressure {
         let config = &self.ctx.config.pressure;
         let hard = &config.eviction_hard;
         let soft = &config.eviction_soft;
@@ -176,9 +194,9 @@ impl PressureMonitor {
         });
 
         self.transitions.update(
-            &[hard_shortages, soft_shortages].concat(),
+            &[hard_shortages, soft_shortages, Vec::from_iter(past)].concat(),
             now,
-            config.transition_period.as_millis() as u64,
+            config.transition_period().as_millis() as u64,
         )
     }
 
@@ -243,19 +261,11 @@ impl PressureMonitor {
         tokio::task::spawn_blocking(work).await.unwrap_or(GcOutcome::NothingLeft)
     }
 
-    /// Whether the last evicted pod is still terminating and may yet free resources.
-    fn is_evicting(&mut self, now: u64) -> bool {
-        self.evicting = self.evicting.take().filter(|PendingEviction { key: (namespace, name), uid, until_ms }| {
-            let pod = self.directory.get(namespace, name).filter(|pod| pod.uid == *uid && !pod.is_torn_down);
-            pod.is_some() && now < until_ms.saturating_add(self.grace_seconds.saturating_mul(1000))
-        });
-
-        self.evicting.is_some()
-    }
-
     /// Reclaims a resource. Returns false if nothing can be done.
-    async fn reclaim(&mut self, shortage: &Shortage, has_separate_image_fs: bool, now: u64) -> bool {
+    async fn reclaim(&mut self, shortage: &Shortage, readings: &SignalReadings, now: u64) -> bool {
         let signal = shortage.signal;
+        let has_separate_image_fs = readings.has_separate_image_fs;
+        let capacity = readings.amounts.get(&signal).map_or(0, |amount| amount.capacity);
         let is_image_fs = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
         if signal.resource().is_disk()
             && self.collect_garbage(shortage, is_image_fs || !has_separate_image_fs, now).await
@@ -266,7 +276,7 @@ impl PressureMonitor {
         let shortages = self.active_thresholds.shortages(&self.observer()());
         let Some(shortage) = shortages.into_iter().find(|shortage| shortage.signal == signal) else { return true };
         // Eviction frees nothing on a file system that pods do not write to.
-        !(has_separate_image_fs && is_image_fs) && self.evict(&shortage, now).await
+        !(has_separate_image_fs && is_image_fs) && self.relieve(&shortage, capacity).await
     }
 
     /// Removes unused logs and images. Returns true if the caller should wait for a pull to finish.
@@ -298,67 +308,41 @@ impl PressureMonitor {
         shortage.available > shortage.threshold / 2 || now < busy_since_ms + PULL_WAIT_MS
     }
 
-    /// Evicts the top-ranked pod. Returns false if there is no candidate.
-    async fn evict(&mut self, shortage: &Shortage, now: u64) -> bool {
-        let resource = shortage.signal.resource();
-        let ctx = self.ctx.clone();
-        let directory = self.directory.clone();
-        let measure = move || usage::candidates(&ctx.config, &directory, resource);
-        let mut candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
-        if resource.is_disk() {
-            self.evicted.retain(|uid| candidates.iter().any(|pod| pod.uid == *uid));
-            candidates.retain(|pod| !self.evicted.contains(&pod.uid));
-            candidates.extend(self.measure_kept_layers(*shortage).await);
-        }
+    /// Stops a pod, if that helps. Returns whether it has.
+    async fn relieve(&mut self, shortage: &Shortage, capacity: u64) -> bool {
+        let candidates = self.victims.measure(shortage).await;
+        let stopped = self.victims.stop_one(&candidates, shortage, self.grace_seconds).await;
+        let has_stopped = stopped.is_some();
 
-        let Some(pod) = ranking::select_victim(candidates, shortage) else { return false };
-        if !pod.kept_layers.is_empty() {
-            return self.evict_kept_layers(pod).await;
-        }
-
-        self.evicted.extend(resource.is_disk().then(|| pod.uid.clone()));
-        let message = ranking::message(&pod, shortage);
-        tracing::debug!(pod = %format_args!("{}/{}", pod.key.0, pod.key.1), "selected for eviction: {message}");
-        self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
-        crate::metrics::EVICTIONS.add(&[("eviction_signal", shortage.signal.name())], 1);
-
-        self.evicting = Some(PendingEviction { key: pod.key, uid: pod.uid.clone(), until_ms: now + EVICTION_WAIT_MS });
-        let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
-        self.ctx.strain.send_modify(|state| state.evicted = Some(eviction));
-        true
-    }
-
-    async fn measure_kept_layers(&self, shortage: Shortage) -> Vec<ranking::Candidate> {
-        let ctx = self.ctx.clone();
-        let measure = move || {
-            let needed = gc::needed(ctx.deps.runtime.images(), &ctx.now()).iter().map(ToString::to_string).collect();
-            unowned::candidates(&ctx, &shortage, &needed)
+        let lack = match shortage.signal {
+            Signal::Memory => Lack::Memory,
+            Signal::Pids => Lack::Pids,
+            _ => return has_stopped,
         };
-
-        let measured = tokio::task::spawn_blocking(measure).await.map_err(std::io::Error::other).flatten();
-        measured
-            .inspect_err(|error| tracing::warn!("cannot measure stopped containers' files: {error}"))
-            .unwrap_or_default()
+        self.ctx.shortages.note(lack, &candidates, &stopped.map_or(Stop::None, Stop::ByNode), capacity);
+        has_stopped
     }
 
-    /// Returns false if that fails.
-    async fn evict_kept_layers(&self, victim: ranking::Candidate) -> bool {
-        let ctx = self.ctx.clone();
-        let message = format!(
-            "Low disk space: deleted the files that {KEEP_FILES} kept for {} of the stopped pods of the namespace {}. \
-             Put data that must last into a volume",
-            victim.kept_layers.len(),
-            victim.key.0
-        );
+    /// Returns a shortage if the kernel has killed a process for one, which may be over already.
+    async fn watch_memory(&mut self, readings: &SignalReadings) -> Option<Shortage> {
+        let config = &self.ctx.config.pressure;
+        let killed = self.ctx.shortages.take_kernel_kills();
+        self.ctx.shortages.forget_older_than(config.own_transition_period.unwrap_or(REPORTED_FOR));
 
-        let evict = move || victim.kept_layers.iter().try_for_each(|dir| kept_layers::evict(&ctx, dir));
-        if let Err(error) = tokio::task::spawn_blocking(evict).await.map_err(std::io::Error::other).flatten() {
-            tracing::warn!("low disk space: cannot delete stopped containers' files: {error}");
-            return false;
+        let memory = *readings.amounts.get(&Signal::Memory)?;
+        let threshold = config.highest_threshold([Signal::Memory], memory.capacity);
+        if threshold == 0 {
+            return None;
         }
 
-        tracing::warn!("{message}");
-        self.ctx.node_event(true, "KeptFilesEvicted", message).await;
-        true
+        self.victims.memory.update(&self.ctx, &self.directory, memory, threshold).await;
+        if killed.is_empty() {
+            return None;
+        }
+
+        let shortage = Shortage { signal: Signal::Memory, threshold, available: memory.available };
+        let candidates = self.victims.measure(&shortage).await;
+        self.ctx.shortages.note(Lack::Memory, &candidates, &Stop::ByKernel(killed), memory.capacity);
+        self.ctx.config.pressure.admits_under_pressure().then_some(shortage)
     }
 }

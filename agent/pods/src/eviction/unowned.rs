@@ -4,9 +4,9 @@
 //! only copy, so they are not garbage: a namespace's layers count as one pod of priority 0 without a request, and go
 //! only when that pod would. Counting them together keeps a tenant from hiding many small ones behind a neighbour.
 
-use super::ranking::Candidate;
 use crate::context::Context;
 use crate::data::kept_layers;
+use crate::pressure::ranking::Candidate;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::storage::disk_usage::disk_usage;
@@ -59,7 +59,7 @@ fn by_namespace(mut measured: Vec<Layers>, missing: u64) -> Vec<Candidate> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::eviction::ranking::select_victim;
+    use crate::pressure::ranking::{Rule, select_victim};
     use crate::pressure::signals::Signal;
 
     #[test]
@@ -74,8 +74,8 @@ mod tests {
             let mut candidates = by_namespace(layers.collect(), 100);
             candidates.push(Candidate { uid: "pod".into(), used: pod_used, ..Candidate::default() });
 
-            let victim = select_victim(candidates, &shortage)?;
-            Some(victim.kept_layers.iter().fold(victim.uid, |text, dir| format!("{text} {}", dir.display())))
+            let victim = select_victim(&candidates, &shortage, Rule::AtThreshold)?;
+            Some(victim.kept_layers.iter().fold(victim.uid.clone(), |text, dir| format!("{text} {}", dir.display())))
         };
 
         assert_eq!(victim(&[("a", 900), ("a", 20), ("b", 30)], 50).unwrap(), " a900");

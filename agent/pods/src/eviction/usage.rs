@@ -1,12 +1,12 @@
 //! Measures per-pod resource usage for eviction. Disk usage requires a file walk, so it is measured only when a pod
 //! must be evicted.
 
-use super::ranking::{Candidate, ContainerUsage};
 use crate::context::PodsConfig;
 use crate::objects::Key;
+use crate::pressure::ranking::{Candidate, ContainerUsage};
 use crate::pressure::signals::Resource;
 use crate::spec::critical::is_critical;
-use crate::spec::resources::overhead;
+use crate::spec::resources::{has_claim, overhead};
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::disk_usage::{DiskUsage, deleted_but_open};
 use crate::storage::local_storage::StorageUsage;
@@ -48,6 +48,8 @@ fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths
         uid: pod.uid.clone(),
         priority: spec.priority.unwrap_or(0),
         used,
+        grown: 0,
+        has_data: has_claim(&pod.object),
         requested: u64::try_from(requested).unwrap_or(0),
         containers: containers.collect(),
         kept_layers: Vec::new(),
@@ -76,9 +78,9 @@ fn measure_usage(
     match resource {
         Resource::Memory => {
             let running = pod.containers.iter().filter_map(|(name, container)| {
-                Some((name.clone(), sandbox.container_stats(container.running.as_ref()?).working_set_bytes))
+                Some((name.clone(), sandbox.container_cgroup(container.running.as_ref()?).held_memory().bytes()))
             });
-            (sandbox.stats().working_set_bytes, running.collect())
+            (sandbox.cgroup().held_memory().bytes(), running.collect())
         }
         Resource::Storage => disk_usage(|usage| usage.bytes),
         Resource::Inodes => (disk_usage(|usage| usage.inodes).0, BTreeMap::new()),

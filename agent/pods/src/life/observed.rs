@@ -211,6 +211,9 @@ pub struct Exit {
     /// The node stopped the instance because its post-start hook failed in this way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hook_failure: Option<String>,
+    /// The instance was killed because the node ran out of memory, and not at a limit of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacked_node_memory: bool,
 }
 
 impl Exit {

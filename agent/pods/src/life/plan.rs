@@ -6,9 +6,9 @@
 //! flight appear in the observed state, so replanning at any time is safe.
 
 use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Suspension, Volumes};
-use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
+use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts, stays_exited};
 use crate::outcome::PodOutcome;
-use crate::spec::docker::{requested_restart, stays_exited};
+use crate::spec::docker::requested_restart;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 /// The desired state of a pod.
@@ -221,7 +221,10 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
             _ => {}
         }
 
-        let will_restart = |code| restarts(spec, name, code) && !stays_exited(pod, name, code, state.restarts);
+        let will_restart = |code| {
+            restarts(spec, name, code)
+                && !state.exit().is_some_and(|exit| stays_exited(pod, name, exit, state.restarts))
+        };
         if let Some(at_ms) = next_start(state, will_restart)
             && plan.is_retry_due(at_ms, now_ms)
         {

@@ -4,8 +4,9 @@
 //! The planner, status and streams all use this module, so they agree. Source: Kubernetes documentation, "Pod
 //! Lifecycle".
 
-use crate::life::observed::{ObservedPod, Stage};
-use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
+use crate::life::observed::{Exit, ObservedPod, Stage};
+use crate::spec::docker;
+use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod, PodSpec};
 
 /// The consequence of an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +25,12 @@ pub fn is_sidecar(container: &Container) -> bool {
 /// Whether a container restarts after this exit code.
 pub fn restarts(spec: &PodSpec, name: &str, code: i32) -> bool {
     restart_action(spec, name, code) != RestartAction::Nothing
+}
+
+/// Whether Docker's policy keeps a container from restarting. A service outlives a shortage of its node, as it outlives
+/// a reboot.
+pub fn stays_exited(pod: &Pod, name: &str, exit: &Exit, restarts: u32) -> bool {
+    !exit.lacked_node_memory && docker::stays_exited(pod, name, exit.code, restarts)
 }
 
 /// When all containers may restart, if an exit triggered `RestartAllContainers`. The usual backoff applies.

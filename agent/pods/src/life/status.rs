@@ -7,8 +7,7 @@ use crate::life::listening::reports_ports;
 use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, Suspension, public_id};
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
-use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
-use crate::spec::docker::stays_exited;
+use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts, stays_exited};
 use crate::spec::ephemeral;
 use crate::spec::fields::DownwardContext;
 use crate::spec::resources::{pod_limits, pod_requests, qos_class};
@@ -72,7 +71,9 @@ pub fn status(
             let container_observed = suspended.as_ref().unwrap_or(container_observed);
             let will_restart = |code: i32| {
                 restarts(spec, &container.name, code)
-                    && !stays_exited(pod, &container.name, code, container_observed.restarts)
+                    && !container_observed
+                        .exit()
+                        .is_some_and(|exit| stays_exited(pod, &container.name, exit, container_observed.restarts))
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };

@@ -2,10 +2,11 @@
 
 use crate::life::plan::EVICTED;
 use crate::outcome::PodOutcome;
+use crate::pressure::config::PressureConfig;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::spec::critical::{Tier, is_critical};
-use crate::spec::resources::qos_class;
+use crate::spec::resources::{has_claim, qos_class};
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use skiff_types::taints::tolerates;
 
@@ -32,6 +33,8 @@ pub struct PressureState {
     pub pressure: Pressure,
     /// The most recent eviction.
     pub evicted: Option<Eviction>,
+    /// The container that was most recently selected to give its memory back.
+    pub killed: Option<MemoryKill>,
     /// Set during node shutdown.
     pub shutdown: Option<Shutdown>,
 }
@@ -51,6 +54,15 @@ pub struct Eviction {
     pub uid: String,
     pub message: String,
     pub grace_seconds: u64,
+}
+
+/// A request to kill a container, which then restarts in its pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MemoryKill {
+    pub uid: String,
+    /// The runtime's ID of the instance.
+    pub container_id: String,
+    pub message: String,
 }
 
 impl Pressure {
@@ -83,10 +95,10 @@ impl Pressure {
 
     /// The rejection for a new pod under pressure. Critical pods are always admitted. Under memory pressure alone, so
     /// are pods that are not BestEffort or that tolerate it.
-    pub fn rejection(self, pod: &Pod) -> Option<PodOutcome> {
+    pub fn rejection(self, pod: &Pod, config: &PressureConfig) -> Option<PodOutcome> {
         let active: Vec<_> =
             self.conditions().into_iter().filter(|condition| condition.holds).map(|condition| condition.kind).collect();
-        if active.is_empty() || is_critical(pod) {
+        if active.is_empty() || is_critical(pod) || config.admits_under_pressure() && has_controller_or_claim(pod) {
             return None;
         }
 
@@ -98,6 +110,12 @@ impl Pressure {
         let message = format!("Pod was rejected: The node had condition: [{}]. ", active.join(" "));
         Some(PodOutcome { failed: true, reason: EVICTED.into(), message })
     }
+}
+
+/// The scheduler sends such a pod to a node under pressure only if no other node is as good.
+fn has_controller_or_claim(pod: &Pod) -> bool {
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    owners.any(|owner| owner.controller == Some(true)) || has_claim(pod)
 }
 
 fn tolerates_memory_pressure(pod: &Pod) -> bool {
@@ -167,7 +185,7 @@ mod tests {
         let check = |pressure: [bool; 3], spec: Value, expected: &str| {
             let [memory, disk, pids] = pressure;
             let pod = skiff_json::from_value(json!({"spec": spec})).unwrap();
-            let outcome = Pressure { memory, disk, pids }.rejection(&pod);
+            let outcome = Pressure { memory, disk, pids }.rejection(&pod, &PressureConfig::default());
             assert_eq!(outcome.map(|outcome| outcome.message).unwrap_or_default(), expected, "{pressure:?} {spec}");
         };
 
@@ -185,5 +203,23 @@ mod tests {
         check(all, burstable, all_conditions);
         check(all, tolerating, all_conditions);
         check(all, json!({"priority": 2_000_000_000, "containers": []}), "");
+    }
+
+    #[test]
+    fn a_shortage_admits_services_unless_the_user_has_set_flags() {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u", "controller": true});
+        let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+        let with_period = PressureConfig { own_transition_period: Some(Default::default()), ..Default::default() };
+
+        for pod in
+            [json!({"metadata": {"ownerReferences": [owner]}}), json!({"spec": {"containers": [], "volumes": [claim]}})]
+        {
+            let pod = skiff_json::from_value(pod).unwrap();
+            let is_admitted =
+                |config| Pressure { memory: true, disk: true, pids: true }.rejection(&pod, config).is_none();
+
+            let configs = [PressureConfig::default(), PressureConfig::none(), with_period.clone()];
+            assert_eq!(configs.each_ref().map(is_admitted), [true, false, false], "{pod:?}");
+        }
     }
 }

@@ -7,6 +7,9 @@ use crate::pressure::thresholds::Thresholds;
 use crate::spec::resources::NodeCapacity;
 use std::time::Duration;
 
+/// Long enough to keep a condition from flapping, and for people to see it.
+const TRANSITION_PERIOD: Duration = Duration::from_secs(10);
+
 /// A node's pressure settings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PressureConfig {
@@ -14,10 +17,12 @@ pub struct PressureConfig {
     pub eviction_hard: Thresholds,
     /// Thresholds that trigger eviction after a grace period.
     pub eviction_soft: SoftEviction,
+    /// The user has set thresholds. They evict pods as the kubelet's do, also those that have not grown.
+    pub has_own_thresholds: bool,
     /// Resources reserved for the system.
     pub reserved: Reserved,
-    /// How long a condition persists after the shortage is over.
-    pub transition_period: Duration,
+    /// How long a condition persists after the shortage is over, if the user has set that.
+    pub own_transition_period: Option<Duration>,
     /// Thresholds for image garbage collection.
     pub image_gc: ImageGc,
 }
@@ -31,14 +36,14 @@ pub struct ImageGc {
     pub low_percent: u8,
 }
 
-/// The kubelet's defaults.
 impl Default for PressureConfig {
     fn default() -> PressureConfig {
         PressureConfig {
             eviction_hard: Thresholds::default(),
             eviction_soft: SoftEviction::default(),
             reserved: Reserved::default(),
-            transition_period: Duration::from_secs(300),
+            has_own_thresholds: false,
+            own_transition_period: None,
             image_gc: ImageGc { high_percent: 85, low_percent: 80 },
         }
     }
@@ -49,19 +54,29 @@ impl PressureConfig {
     pub fn none() -> PressureConfig {
         PressureConfig {
             eviction_hard: Thresholds::none(),
+            has_own_thresholds: true,
             image_gc: ImageGc { high_percent: 100, low_percent: 80 },
             ..PressureConfig::default()
         }
     }
-}
 
-impl PressureConfig {
+    /// How long a condition persists after the shortage is over.
+    pub fn transition_period(&self) -> Duration {
+        self.own_transition_period.unwrap_or(TRANSITION_PERIOD)
+    }
+
+    /// Whether pods with a controller or a claim start in spite of a condition. Under the user's own thresholds, they
+    /// would be evicted again at once.
+    pub fn admits_under_pressure(&self) -> bool {
+        !self.has_own_thresholds && self.own_transition_period.is_none()
+    }
+
     /// The free bytes of a disk below which the node has disk pressure.
     pub fn disk_threshold(&self, capacity: u64) -> u64 {
         self.highest_threshold([Signal::NodeFs, Signal::ImageFs], capacity)
     }
 
-    pub(crate) fn highest_threshold(&self, signals: [Signal; 2], capacity: u64) -> u64 {
+    pub(crate) fn highest_threshold<const N: usize>(&self, signals: [Signal; N], capacity: u64) -> u64 {
         let lists = [&self.eviction_hard, &self.eviction_soft.thresholds];
         lists.iter().flat_map(|list| signals.map(|signal| list.threshold(signal, capacity))).max().unwrap_or(0)
     }
@@ -91,6 +106,11 @@ impl PressureConfig {
 impl ImageGc {
     pub fn is_due(self, disk: Amount) -> bool {
         self.high_percent < 100 && used_percent(disk) >= u64::from(self.high_percent)
+    }
+
+    /// A server rejects images once a tenth of its disk or 2 GiB is left, and a build needs space before that.
+    pub fn leaves_no_room_for_deploys(self, disk: Amount) -> bool {
+        self.high_percent < 100 && disk.available < (disk.capacity / 5).min(4 << 30)
     }
 
     pub fn is_done(self, disk: Amount) -> bool {
@@ -123,6 +143,17 @@ mod tests {
             let disk = Amount { available, capacity: 1000 };
             assert_eq!((gc.is_due(disk), gc.is_done(disk)), (is_due, is_done), "{available} of 1000 free");
             assert!(!PressureConfig::none().image_gc.is_due(disk));
+        }
+    }
+
+    #[test]
+    fn caches_go_before_a_server_rejects_images() {
+        for (available_gib, capacity_gib, expected) in [(1, 10, true), (2, 10, false), (3, 500, true), (4, 500, false)]
+        {
+            let disk = Amount { available: available_gib << 30, capacity: capacity_gib << 30 };
+
+            assert_eq!(PressureConfig::default().image_gc.leaves_no_room_for_deploys(disk), expected, "{disk:?}");
+            assert!(!PressureConfig::none().image_gc.leaves_no_room_for_deploys(disk));
         }
     }
 

@@ -5,13 +5,17 @@
 //!   thresholds    available amounts ─► shortages
 //!   soft          shortages that outlast their grace period
 //!   conditions    shortages and time ─► node conditions and admission
+//!   ranking       usage and growth ─► the victim, and the message
+//!   shortage_log  who caused a shortage, for the list of problems
 //! ```
 //!
-//! Signals, thresholds and messages match the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
+//! Signals, thresholds and messages have the kubelet's form (Kubernetes documentation, "Node-pressure Eviction").
 
 pub mod conditions;
 pub mod config;
+pub mod ranking;
 pub mod reserved;
+pub mod shortage_log;
 pub mod signals;
 pub mod soft;
 pub mod thresholds;

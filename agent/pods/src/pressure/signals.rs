@@ -5,10 +5,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+const STALL_PERCENT: f64 = 20.0;
+
 /// An eviction signal, in order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
-    /// Total memory minus the working set.
+    /// What the kernel can give to programs without swapping.
     Memory,
     /// Free bytes on the file system for pod volumes, logs and writable layers.
     NodeFs,
@@ -94,8 +96,7 @@ impl SignalReadings {
         let mut amounts = BTreeMap::new();
 
         let memory = Memory::read(&text("/proc/meminfo"));
-        let available = memory.capacity_bytes.saturating_sub(memory.working_set_bytes);
-        amounts.insert(Signal::Memory, Amount { available, capacity: memory.capacity_bytes });
+        amounts.insert(Signal::Memory, Amount { available: memory.available_bytes, capacity: memory.capacity_bytes });
 
         let file_systems =
             [(node_dir, Signal::NodeFs, Signal::NodeFsInodes), (image_dir, Signal::ImageFs, Signal::ImageFsInodes)];
@@ -124,13 +125,25 @@ fn pids(limits: &[String], load: &str) -> Option<Amount> {
     Some(Amount { available: capacity.saturating_sub(used), capacity })
 }
 
-/// The machine's memory, as the kubelet counts it.
+/// Whether all tasks have waited for memory during much of the last 10 s. False if the kernel does not measure that.
+pub fn is_memory_stalling() -> bool {
+    fs::read_to_string("/proc/pressure/memory").is_ok_and(|text| full_stall_percent(&text) >= Some(STALL_PERCENT))
+}
+
+/// From the kernel's documentation, "PSI - Pressure Stall Information".
+fn full_stall_percent(text: &str) -> Option<f64> {
+    text.lines().find_map(|line| line.strip_prefix("full avg10=")?.split(' ').next()?.parse().ok())
+}
+
+/// The machine's memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
     pub capacity_bytes: u64,
     pub used_bytes: u64,
-    /// Used memory minus the inactive page cache.
+    /// Used memory minus the inactive page cache, as the kubelet reports it.
     pub working_set_bytes: u64,
+    /// The kernel's estimate of what it can free, which includes active page cache.
+    pub available_bytes: u64,
 }
 
 impl Memory {
@@ -142,7 +155,12 @@ impl Memory {
         };
         let capacity_bytes = bytes("MemTotal");
         let used_bytes = capacity_bytes.saturating_sub(bytes("MemFree"));
-        Memory { capacity_bytes, used_bytes, working_set_bytes: used_bytes.saturating_sub(bytes("Inactive(file)")) }
+        let working_set_bytes = used_bytes.saturating_sub(bytes("Inactive(file)"));
+
+        // Some sandboxes omit the estimate, which must not look like a shortage.
+        let available_bytes =
+            if text.contains("MemAvailable:") { bytes("MemAvailable") } else { capacity_bytes - working_set_bytes };
+        Memory { capacity_bytes, used_bytes, working_set_bytes, available_bytes }
     }
 }
 
@@ -153,14 +171,24 @@ mod tests {
     #[test]
     fn parses_proc_files() {
         let text = "MemTotal:  1000 kB\nMemFree:  300 kB\nInactive:  500 kB\nInactive(file):  200 kB\n";
-        let expected = Memory { capacity_bytes: 1000 << 10, used_bytes: 700 << 10, working_set_bytes: 500 << 10 };
+        let expected = Memory {
+            capacity_bytes: 1000 << 10,
+            used_bytes: 700 << 10,
+            working_set_bytes: 500 << 10,
+            available_bytes: 500 << 10,
+        };
 
         assert_eq!(Memory::read(text), expected);
+        assert_eq!(Memory::read(&format!("{text}MemAvailable:  800 kB\n")).available_bytes, 800 << 10);
         assert_eq!(Memory::read("odd"), Memory::default());
 
         let limits = ["32768\n".to_owned(), "190000\n".to_owned()];
         assert_eq!(pids(&limits, "0.1 0.2 0.3 3/768 999\n"), Some(Amount { available: 32_000, capacity: 32_768 }));
         assert_eq!(pids(&limits, "odd"), None);
+
+        let stalls =
+            "some avg10=61.00 avg60=9.00 avg300=2.00 total=7\nfull avg10=40.50 avg60=6.00 avg300=1.00 total=5\n";
+        assert_eq!([stalls, ""].map(full_stall_percent), [Some(40.5), None]);
     }
 
     #[test]

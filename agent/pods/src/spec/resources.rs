@@ -53,6 +53,18 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
 }
 
+/// Whether the pod mounts a PersistentVolumeClaim.
+pub fn has_claim(pod: &Pod) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some())
+}
+
+/// Whether the container or its pod has a memory limit.
+pub fn has_memory_limit(pod: &Pod, name: &str) -> bool {
+    let container = containers(pod).find(|container| container.name == name);
+    container.is_some_and(|container| container_resources(&inherit_limits(container, pod)).memory_bytes > 0)
+}
+
 /// The pod-level `resources`.
 pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
     pod.spec.as_ref()?.resources.as_ref()
