@@ -13,7 +13,7 @@ from harness.vm import TEST_TIMEOUT, VirtualMachine
 _MEGABYTE = 's = "x"; while (length(s) < 1000000) s = s s'
 DATABASE = f"""exec awk 'BEGIN {{ {_MEGABYTE}; for (i = 0; i < 290; i++) a[i] = s i; system("sleep 1000000") }}'"""
 LEAK = f"""awk 'BEGIN {{ {_MEGABYTE}; while (1) {{ a[++i] = s i; if (i % 10 == 0) system("sleep 0.3") }} }}'"""
-BURST = "for i in $(seq 10); do dd if=/dev/zero bs=100M count=1 | sleep 1000000 & done; wait"
+BURST = "for i in $(seq 40); do dd if=/dev/zero bs=25M count=1 | sleep 1000000 & done; wait"
 
 
 class TinyMachine(SmallMachine):

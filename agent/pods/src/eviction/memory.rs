@@ -29,7 +29,8 @@ type Instance = (String, String);
 struct Tracked {
     series: UsageSeries,
     held: HeldMemory,
-    /// The basis of its processes' OOM scores. `None` if an earlier agent may have changed them.
+    /// The basis of its processes' OOM scores, with its share of the memory in percent. `None` if an earlier agent may
+    /// have changed them.
     scored: Option<(Standing, u64)>,
 }
 
@@ -85,6 +86,8 @@ impl MemoryWatch {
         self.sampled_available = memory.available;
         self.update_ceiling(ctx, memory, threshold);
 
+        // The kernel's scores are relative to the limit that was reached.
+        let limit = self.ceiling.applied.unwrap_or(memory.capacity);
         let mut previous = std::mem::take(&mut self.containers);
         for (_, pod) in pods.all() {
             for (_, container) in &pod.containers {
@@ -92,7 +95,7 @@ impl MemoryWatch {
                 let instance = (pod.uid.clone(), id.clone());
                 let mut tracked = previous.remove(&instance).unwrap_or_else(|| self.track(container.started_ms));
 
-                self.sample(&mut tracked, &pod, id, memory.capacity).await;
+                self.sample(&mut tracked, &pod, id, limit).await;
                 self.containers.insert(instance, tracked);
             }
         }
@@ -125,26 +128,26 @@ impl MemoryWatch {
         tracked
     }
 
-    async fn sample(&self, tracked: &mut Tracked, pod: &PodSnapshot, id: &str, capacity: u64) {
+    async fn sample(&self, tracked: &mut Tracked, pod: &PodSnapshot, id: &str, limit: u64) {
         let Some(sandbox) = pod.sandbox.clone() else { return };
         tracked.held = sandbox.container_cgroup(id).held_memory();
         let bytes = tracked.held.bytes();
         tracked.series.record(self.elapsed_ms(), bytes);
 
         let standing = standing(bytes, tracked.series.growth(), has_claim(&pod.object));
-        let is_current = tracked.scored.is_some_and(|(scored, scored_bytes)| {
-            let has_same_size = scored_bytes.abs_diff(bytes) < capacity / CHANGES_PER_CAPACITY;
-            scored == standing && (has_same_size || standing == Standing::Exposed)
+        let percent = 100 * bytes / limit.max(1);
+        let is_current = tracked.scored.is_some_and(|(scored, scored_percent)| {
+            scored == standing && (scored_percent == percent || standing == Standing::Exposed)
         });
         if is_current {
             return;
         }
 
-        tracked.scored = Some((standing, bytes));
+        tracked.scored = Some((standing, percent));
         let id = id.to_owned();
         let adjust = move || {
             let Some(spec) = sandbox.container_spec(&id) else { return Ok(()) };
-            oom_scores::apply(&sandbox.container_cgroup(&id).pids(), spec.oom_score_adj, standing, capacity)
+            oom_scores::apply(&sandbox.container_cgroup(&id).pids(), spec.oom_score_adj, standing, limit)
         };
         if let Err(error) = tokio::task::spawn_blocking(adjust).await.map_err(std::io::Error::other).flatten() {
             tracing::debug!("the OOM scores of a container stay those of its class: {error}");

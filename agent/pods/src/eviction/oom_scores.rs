@@ -1,8 +1,8 @@
 //! Makes the kernel's OOM killer choose by growth, for a burst that is faster than the node.
 //!
-//! The kernel kills the process with the highest sum of its size and its adjustment, both in thousandths of the memory
-//! (proc(5), `oom_score_adj`). While a container is steady, each process has its own size subtracted. What then counts
-//! is what it gains afterwards, which also holds for its children, because they inherit the adjustment.
+//! The kernel kills the process with the highest sum of its size and its adjustment, both in thousandths of the limit
+//! that was reached (proc(5), `oom_score_adj`). While a container is steady, each process has its own size subtracted.
+//! What then counts is what it gains afterwards. That also holds for its children, which inherit the adjustment.
 
 use std::{fs, io};
 
@@ -20,7 +20,7 @@ pub enum Standing {
 }
 
 /// `base` follows from the pod's QoS class.
-fn adjustment(base: i32, standing: Standing, resident_bytes: u64, capacity_bytes: u64) -> i32 {
+fn adjustment(base: i32, standing: Standing, resident_bytes: u64, limit_bytes: u64) -> i32 {
     // The margins are small, because a service that begins a burst keeps its own for a moment.
     let margin = match standing {
         Standing::Exposed => return base,
@@ -28,24 +28,24 @@ fn adjustment(base: i32, standing: Standing, resident_bytes: u64, capacity_bytes
         Standing::SteadyWithData => 30,
     };
 
-    let size = (resident_bytes.min(capacity_bytes) * 1000 / capacity_bytes.max(1)) as i32;
+    let size = (resident_bytes.min(limit_bytes) * 1000 / limit_bytes.max(1)) as i32;
     (base - size - margin).max(ADJUSTMENT_MIN.min(base))
 }
 
 /// Adjusts each of these processes that still runs.
-pub fn apply(pids: &[i32], base: i32, standing: Standing, capacity_bytes: u64) -> io::Result<()> {
+pub fn apply(pids: &[i32], base: i32, standing: Standing, limit_bytes: u64) -> io::Result<()> {
     let has_exited = |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH));
-    let results = pids.iter().map(|pid| adjust_process(*pid, base, standing, capacity_bytes));
+    let results = pids.iter().map(|pid| adjust_process(*pid, base, standing, limit_bytes));
     results.filter_map(Result::err).find(|error| !has_exited(error)).map_or(Ok(()), Err)
 }
 
-fn adjust_process(pid: i32, base: i32, standing: Standing, capacity_bytes: u64) -> io::Result<()> {
+fn adjust_process(pid: i32, base: i32, standing: Standing, limit_bytes: u64) -> io::Result<()> {
     let file = format!("/proc/{pid}/oom_score_adj");
     let current: i32 = fs::read_to_string(&file)?.trim().parse().map_err(io::Error::other)?;
 
     let sizes = fs::read_to_string(format!("/proc/{pid}/statm"))?;
     let pages: u64 = sizes.split(' ').nth(1).unwrap_or_default().parse().map_err(io::Error::other)?;
-    let wanted = adjustment(base, standing, pages * skiff_daemon::memory::page_bytes() as u64, capacity_bytes);
+    let wanted = adjustment(base, standing, pages * skiff_daemon::memory::page_bytes() as u64, limit_bytes);
 
     if current < ADJUSTMENT_MIN || current == wanted { Ok(()) } else { fs::write(&file, wanted.to_string()) }
 }
