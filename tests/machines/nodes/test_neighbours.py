@@ -66,8 +66,8 @@ class Server:
         return conditions(self.get("nodes")["items"][0])["MemoryPressure"] == "True"
 
     def blames(self, name):
-        status = json.loads(self.sh("skiff status -o json || true"))
-        problems = [one for one in status["health"]["problems"] if one["kind"] == "NodePressure"]
+        health = json.loads(self.sh("skiff status -o json || true"))["health"] or {"problems": []}
+        problems = [one for one in health["problems"] if one["kind"] == "NodePressure"]
         return any(name in one["evidence"][0] for one in problems if one["severity"] == "warning")
 
     def release(self, app):
