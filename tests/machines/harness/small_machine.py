@@ -1,10 +1,10 @@
-"""A machine with systemd, one core and little memory."""
+"""A machine with systemd, one core, little memory and a disk of its own."""
 
 import os
 import threading
 from pathlib import Path
 
-from harness.bench import Bench
+from harness.bench import Bench, run
 from harness.systemd_machine import SystemdMachine
 
 _MEMINFO_PERIOD_SECONDS = 0.5
@@ -38,9 +38,13 @@ def _meminfo(cgroup: Path, total: int) -> str:
 
 
 class SmallMachine(SystemdMachine):
-    """It runs on one core of the host, and its /proc/meminfo describes its memory cgroup."""
+    """It runs on one core of the host, and its /proc/meminfo describes its memory cgroup.
+
+    Its /var/lib is an ext4 file system in a sparse file, which only the machine can read.
+    """
 
     memory_bytes = 2 << 30
+    disk_size = "40G"
 
     def __init__(self, bench: Bench, name: str, octet: int) -> None:
         super().__init__(bench, name, octet)
@@ -50,6 +54,13 @@ class SmallMachine(SystemdMachine):
         self._meminfo.touch()
         self._halting = threading.Event()
         self._reporter: threading.Thread | None = None
+        self._disk = self.dir / "disk"
+        run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init", "-d", self.var_lib, self._disk, self.disk_size)
+
+    def _mount_var_lib(self) -> str:
+        """Detaching a mounted loop device takes effect when the machine halts."""
+        attach = f"loop=$(losetup --find --show --direct-io=on {self._disk})"
+        return f"{attach}; mount -o noinit_itable $loop var/lib; losetup --detach $loop"
 
     def _connect(self) -> None:
         """This runs at each boot, when the cgroups exist and systemd has not started yet."""

@@ -84,7 +84,7 @@ class SystemdMachine(Machine):
             f"hostname {self.name}; ip link set lo up; mount --bind {self.root} {self.root}; cd {self.root}",
             f"mount -t overlay -o lowerdir={layers},upperdir={usr}/upper,workdir={usr}/work overlay usr",
             "for dir in usr/lib/systemd/{system/*.wants,system-generators}; do mount -t tmpfs -o ro empty $dir; done",
-            f"[ -e etc/alternatives ] || cp -a /etc/alternatives etc; mount --bind {self.var_lib} var/lib",
+            f"[ -e etc/alternatives ] || cp -a /etc/alternatives etc; {self._mount_var_lib()}",
             f"mount --bind {self.resolv_conf} etc/resolv.conf",
             *(f"mkdir -p .{path}; mount --bind -o ro {path} .{path}" for path in shared),
             "mount -t tmpfs -o mode=755 run run; mount -t tmpfs -o mode=755 dev dev; mkdir dev/pts dev/shm",
@@ -107,6 +107,9 @@ class SystemdMachine(Machine):
             f"env -i container=bench {SYSTEMD} --unit=multi-user.target </dev/null >/dev/null",
         ]
         return "\n".join(script)
+
+    def _mount_var_lib(self):
+        return f"mount --bind {self.var_lib} var/lib"
 
     def boot(self):
         self._start()
