@@ -48,6 +48,7 @@ pub mod change;
 mod cleanup;
 pub mod cni;
 mod config;
+pub mod connections;
 pub mod dns_redirect;
 pub mod encrypted;
 mod fallback;

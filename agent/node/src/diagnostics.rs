@@ -133,9 +133,29 @@ pub fn host_faults(dir: &Path) -> Vec<String> {
     faults(&read(dir, &[]))
 }
 
+fn text(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+fn number(sysctl: &str) -> u64 {
+    text(&format!("/proc/sys/net/{sysctl}")).trim().parse().unwrap_or(0)
+}
+
+fn connections() -> (u64, u64) {
+    (number("netfilter/nf_conntrack_count"), number("netfilter/nf_conntrack_max"))
+}
+
+fn nearly_full_percent((used, total): (u64, u64)) -> Option<u64> {
+    used.saturating_mul(100).checked_div(total).filter(|percent| *percent >= 90)
+}
+
+/// The number of tracked connections, if that is a fault.
+pub(crate) fn nearly_full_conntrack() -> Option<u64> {
+    let (used, total) = connections();
+    nearly_full_percent((used, total)).map(|_| used)
+}
+
 fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
-    let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let number = |name: &str| text(&format!("/proc/sys/net/{name}")).trim().parse().unwrap_or(0);
     let ips: Vec<_> = pods.iter().flat_map(|pod| &pod.ips).collect();
     let sysctls = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
     let disabled = sysctls.filter(|(name, is_ipv4)| ips.iter().any(|ip| ip.is_ipv4() == *is_ipv4) && number(name) == 0);
@@ -145,7 +165,7 @@ fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
         text("/proc/self/cgroup").lines().filter_map(|line| line.split(':').nth(1)).collect::<Vec<_>>().join(",");
 
     HostReadings {
-        connections: (number("netfilter/nf_conntrack_count"), number("netfilter/nf_conntrack_max")),
+        connections: connections(),
         blocks: disk.map_or((0, 0), |disk| {
             let used = disk.blocks().saturating_sub(disk.blocks_free());
             (used, used + disk.blocks_available())
@@ -167,8 +187,8 @@ fn faults(readings: &HostReadings) -> Vec<String> {
         (readings.files, "the data directory's inode table", "remove small files, or pods will be evicted"),
     ];
 
-    let nearly_full = usages.into_iter().filter_map(|((used, total), resource, advice)| {
-        let percent = used.saturating_mul(100).checked_div(total).filter(|percent| *percent >= 90)?;
+    let nearly_full = usages.into_iter().filter_map(|(amounts, resource, advice)| {
+        let percent = nearly_full_percent(amounts)?;
         Some(format!("{resource} is {percent} % full: {advice}"))
     });
     let missing_controllers = ["cpu", "memory", "pids"]

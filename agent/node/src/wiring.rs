@@ -235,6 +235,7 @@ fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value, histor
         Arc::new(move || agent.dataplane.metrics().boxed()),
         diagnostics::route(agent, &dns)
             .merge(crate::kubelet::merged_logs::route(pods.merged_logs()))
+            .merge(health::usage::route(agent, pods.usage_meter()))
             .merge(history.route()),
     )
 }

@@ -21,6 +21,7 @@
 //! | `build_pods` | The running pod of a build, for the builder |
 //! | `steps` | The actions of that task: preparing a pod, pulling images, and starting and killing containers |
 //! | `eviction` | Frees memory and disk space, and stops pods at a shutdown |
+//! | `disks` | Finds what fills a disk, and stops the pods of such a volume |
 //! | `data` | What outlives a pod: local volumes, Compose folders, their moves and restores, and the trash |
 //! | `context` | The configuration and the services that all tasks share |
 //! | `kept_logs`, `streams`, `storage`, `probes` | Logs, exec, a pod's files, and health checks |
@@ -58,6 +59,7 @@ mod catch_panic;
 mod context;
 mod data;
 mod desired;
+mod disks;
 mod events;
 mod eviction;
 pub mod huge_pages;
@@ -89,6 +91,7 @@ pub use data::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState
 pub use data::moves::VolumeMoves;
 pub use data::restores::VolumeRestores;
 pub use desired::DesiredState;
+pub use disks::usage::UsageMeter;
 pub use events::PodEvent;
 pub use eviction::shutdown::awaits_machine;
 pub use kept_logs::{KeptLogs, MergedLogs};

@@ -108,6 +108,7 @@ impl PodManager {
         let watchers = tasks.with((ctx.clone(), directory.clone()));
         watchers.spawn("volume-reclaim", |(ctx, pods)| reclaim::run(ctx, pods));
         watchers.spawn("eviction", |(ctx, pods)| monitor::run(ctx, pods));
+        watchers.spawn("disk-guard", |(ctx, pods)| crate::disks::guard::run(ctx, pods));
         watchers.spawn("limit-events", |(ctx, pods)| limit_events::run(ctx, pods));
 
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
@@ -131,6 +132,10 @@ impl PodManager {
 
     pub fn shortages(&self) -> Arc<ShortageLog> {
         self.ctx.shortages.clone()
+    }
+
+    pub fn usage_meter(&self) -> crate::UsageMeter {
+        crate::UsageMeter { ctx: self.ctx.clone(), directory: self.directory.clone() }
     }
 
     pub fn layer_moves(&self) -> Arc<LayerMoves> {

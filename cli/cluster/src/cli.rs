@@ -3,7 +3,7 @@
 use crate::commands::{
     alerts, apply, backup, build, ca, cluster, compose, dashboard, delete, describe, diff, dns, doctor, drain, drill,
     exec, explain, gateway, get, history, image, kubeconfig, log_level, logs, member, policy, port_forward, rebalance,
-    reboot, scale, secrets_encrypt, status, storage, timeline, token, token_key, uncordon, upgrade, volume,
+    reboot, scale, secrets_encrypt, status, storage, timeline, token, token_key, uncordon, upgrade, usage, volume,
 };
 use crate::machine::{Machine, Pending};
 use crate::{help, kubectl_habits};
@@ -49,6 +49,7 @@ pub enum Command {
     Scale(scale::Options),
     Drill(drill::Options),
     History(history::Options),
+    Usage(usage::Options),
     Timeline(timeline::Options),
     Doctor(doctor::Options),
     Alerts(alerts::Options),
@@ -108,6 +109,7 @@ impl Command {
             Command::Scale(options) => as_kubectl(Box::pin(scale::run(options))),
             Command::Drill(options) => as_kubectl(Box::pin(drill::run(options))),
             Command::History(options) => as_kubectl(Box::pin(history::run(options))),
+            Command::Usage(options) => as_kubectl(Box::pin(usage::run(options))),
             Command::Timeline(options) => as_kubectl(Box::pin(timeline::run(options))),
             Command::Doctor(options) => as_kubectl(Box::pin(doctor::run(options, machine))),
             Command::Alerts(options) => as_kubectl(Box::pin(alerts::run(options))),

@@ -9,7 +9,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Images and standalone containers", &["build", "builder", "image", "container", "run", "ps", "stop", "rm"]),
     (
         "Troubleshooting",
-        &["status", "doctor", "alerts", "log-level", "history", "timeline", "explain", "drill", "policy"],
+        &["status", "doctor", "alerts", "log-level", "history", "usage", "timeline", "explain", "drill", "policy"],
     ),
     ("Machines", &["cluster", "install", "uninstall", "server", "agent", "node-shutdown"]),
     ("Cluster administration", &["upgrade", "reboot", "member", "drain", "uncordon", "rebalance", "dns", "gateway"]),

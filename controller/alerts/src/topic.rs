@@ -17,7 +17,11 @@ const CAUSES_MAX: usize = 4;
 fn family(kind: Kind) -> &'static str {
     match kind {
         Kind::QuorumLost => QUORUM,
-        Kind::NodePressure | Kind::DiskFull | Kind::DiskFilling | Kind::VolumeFull | Kind::VolumeFilling => "capacity",
+        Kind::DiskFull | Kind::DiskFilling | Kind::VolumeFull | Kind::VolumeFilling => "capacity",
+        Kind::NodePressure => "pressure",
+        Kind::CpuSaturated => "load",
+        Kind::DiskBusy => "disk-time",
+        Kind::ProcessLimit => "processes",
         Kind::BackupFailing | Kind::BackupOverdue => "backups",
         Kind::BackupDamaged => "damage",
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",

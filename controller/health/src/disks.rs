@@ -3,14 +3,19 @@
 use crate::findings::Findings;
 use crate::machines::condition;
 use crate::observations::Observations;
+use crate::shortages::{self, REDACTED};
 use skiff_health::disk::{DiskFault, DiskHealth, Space};
-use skiff_health::text::duration;
+use skiff_health::shortage::{Consumer, Lack};
+use skiff_health::text::{duration, names};
+use skiff_health::usage::{Content, DiskConsumer};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 use skiff_storage::status::size;
 use skiff_view::Key;
 
 const WARNING_PERCENT: u64 = 90;
 const CRITICAL_PERCENT: u64 = 98;
+const LIMIT_FILES: &str = "find the files that this pod writes outside its volumes, and limit them with a `tmpfs` that \
+                           has a size, or with `resources.limits.ephemeral-storage`";
 
 struct Shortage {
     /// Otherwise it will be.
@@ -50,11 +55,23 @@ pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
     }
 
     for (key, _) in seen.view.nodes.iter() {
-        if let Some(problem) = pressure_problem(seen, &key.name) {
+        if let Some(problem) = eviction_problem(seen, &key.name).or_else(|| pressure_problem(seen, &key.name)) {
             findings.add(problem);
         }
     }
     check_volumes(seen, findings);
+}
+
+/// A server with a full disk fetches no images, which needs no alert of its own.
+pub(crate) fn subordinate(mut problem: Problem, findings: &Findings<'_>) -> Problem {
+    let is_full = |other: &Problem| {
+        other.kind == Kind::DiskFull && other.subject == problem.subject && other.severity.needs_a_person()
+    };
+    if problem.kind == Kind::ImagesMissing && findings.problems.iter().any(is_full) {
+        problem.severity = Severity::Notice;
+        problem.next_step = "free space on its disk".into();
+    }
+    problem
 }
 
 fn fault_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
@@ -78,8 +95,14 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
     let Shortage { is_full, severity, state } = shortage(&disk.space)?;
     let kind = if is_full { Kind::DiskFull } else { Kind::DiskFilling };
     let summary = format!("the disk of {} on {name} {state}", disk.path.display());
-    let next_step =
-        format!("free space on {name}, or enlarge the disk; `skiff volume ls` shows the size of each volume");
+    let next_step = match disk.consumer.as_ref().map(|consumer| consumer.item.content) {
+        Some(Content::Volume | Content::Folder) => format!(
+            "delete files in it, also with `skiff compose run` while its service is stopped, or enlarge the disk; \
+             `skiff usage {name}` shows what else uses the disk"
+        ),
+        Some(Content::Pod) => LIMIT_FILES.into(),
+        _ => format!("free space on {name}, or enlarge the disk; `skiff usage {name}` shows what uses it"),
+    };
     let mut problem = Problem::new(kind, Subject::machine(name), severity, seen.now, summary, next_step);
 
     if is_full && has_pressure(seen, name) {
@@ -87,7 +110,38 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
         problem.action =
             Some("removes unused images, evicts pods whose own files fill it, and prefers other nodes".into());
     }
-    Some(problem.with_evidence([usage(&disk.space)]))
+
+    let Some(consumer) = &disk.consumer else { return Some(problem.with_evidence([usage(&disk.space)])) };
+    if !consumer.stopped.is_empty() {
+        problem.severity = Severity::Critical;
+        problem.action = Some("has stopped the pods that write to it, and starts them when the disk has room".into());
+    }
+    problem.redacted_evidence = Some(format!("{}; {REDACTED}", usage(&disk.space)));
+    Some(problem.with_evidence([blame(consumer), usage(&disk.space)]))
+}
+
+fn blame(DiskConsumer { item, grown_bytes, stopped }: &DiskConsumer) -> String {
+    let mut line = match grown_bytes {
+        0 => format!("the largest item is the {item}, with {}", size(item.bytes)),
+        grown => format!("the {item} has grown by {} to {}", size(*grown), size(item.bytes)),
+    };
+    if !stopped.is_empty() {
+        line += &format!("; stopped: {}", names(stopped.iter().map(String::as_str)));
+    }
+    line
+}
+
+/// An eviction frees the disk at once, and the pod's replacement would fill it again unnoticed.
+fn eviction_problem(seen: &Observations, name: &str) -> Option<Problem> {
+    let shortage = shortages::of_node(seen, name).iter().find(|shortage| shortage.lack == Lack::DiskSpace)?;
+    let Consumer { namespace, pod, .. } = shortage.consumer.as_ref().filter(|consumer| !consumer.pod.is_empty())?;
+    let summary = format!("a disk of node {name} has recently been full");
+
+    let mut problem =
+        Problem::new(Kind::DiskFull, Subject::machine(name), Severity::Warning, seen.now, summary, LIMIT_FILES);
+    problem.action = Some(format!("has evicted {}", skiff_types::plural::count(shortage.stopped.len(), "pod")));
+    problem.redacted_evidence = Some(REDACTED.into());
+    Some(problem.with_evidence([format!("pod {namespace}/{pod} has filled it with files outside volumes")]))
 }
 
 /// The condition outlasts the shortage, and an agent may have stricter thresholds or be too old to

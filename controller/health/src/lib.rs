@@ -98,7 +98,8 @@ fn evaluate_machines<'o>(seen: &'o Observations, report: &mut Report, findings: 
     processes::evaluate(seen, findings);
     proxies::evaluate(seen, findings);
     for problem in seen.server_reports().flat_map(|(_, health)| &health.problems) {
-        findings.add(problem.clone());
+        let problem = disks::subordinate(problem.clone(), findings);
+        findings.add(problem);
     }
 
     absent

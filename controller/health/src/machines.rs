@@ -2,9 +2,11 @@
 
 use crate::findings::{Findings, ago};
 use crate::observations::{Contact, Observations};
+use crate::shortages;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use skiff_health::observed::BypassedDenial;
+use skiff_health::shortage::{Consumer, Lack};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_objects::ingress;
@@ -173,11 +175,21 @@ fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Probl
     if let Some(faults) = report.map(|report| &report.faults).filter(|faults| !faults.is_empty()) {
         let summary = format!("node {name} reports {}", count(faults.len(), "fault"));
         let problem = new(Kind::HostFault, Severity::Critical, seen.now, summary, "run `skiff status` on it");
-        problems.push(problem.with_evidence(faults.iter().cloned()));
+        problems.push(with_connection_hog(seen, name, problem.with_evidence(faults.iter().cloned())));
     }
 
     problems.extend(report.and_then(|report| firewall_problem(name, &report.bypassed_denials, seen.now)));
     problems
+}
+
+/// A full conntrack table is one of the faults.
+fn with_connection_hog(seen: &Observations, name: &str, mut problem: Problem) -> Problem {
+    let shortage = shortages::of_node(seen, name).iter().find(|shortage| shortage.lack == Lack::Connections);
+    if let Some(Consumer { namespace, pod, used, .. }) = shortage.and_then(|shortage| shortage.consumer.as_ref()) {
+        problem.redacted_evidence = Some(format!("{}; {}", problem.evidence.join("; "), shortages::REDACTED));
+        problem.evidence.insert(0, format!("pod {namespace}/{pod} has {used} connections in the conntrack table"));
+    }
+    problem
 }
 
 fn firewall_problem(name: &str, denials: &[BypassedDenial], now: Timestamp) -> Option<Problem> {

@@ -24,7 +24,7 @@ pub(crate) fn evaluate(rules: &PodRules<'_>, groups: &[Group<'_>], findings: &mu
         for pod in group.pods.iter().filter(|pod| rules.is_active(pod)) {
             let Some(kills) = note_kills(pod, findings) else { continue };
             if let Some(gap) = recent_gap(kills, findings.now) {
-                repeated = Some((&pod.identity.key, kills.last, gap));
+                repeated = Some((pod, kills.last, gap));
             }
         }
 
@@ -38,11 +38,12 @@ pub(crate) fn evaluate(rules: &PodRules<'_>, groups: &[Group<'_>], findings: &mu
         );
         let evidence = format!(
             "pod {} was killed at {last:.0}, {} after the previous kill",
-            pod.name,
+            pod.identity.key.name,
             duration(gap.as_secs().unsigned_abs())
         );
         let problem = Problem::new(Kind::OutOfMemory, subject.clone(), Severity::Warning, last, summary, next_step);
-        findings.add(problem.with_evidence([evidence]));
+        let cause = rules.shortage(pod, findings);
+        findings.add(Problem { cause, ..problem }.with_evidence([evidence]));
     }
 }
 

@@ -5,6 +5,7 @@ use crate::backends::{Backend, Backends, Endpoint, PortFault};
 use crate::findings::Findings;
 use crate::machines::{Absence, Absent};
 use crate::observations::Observations;
+use crate::shortages;
 use crate::storage;
 use jiff::{SignedDuration, Timestamp};
 use skiff_health::observed::FailingBackend;
@@ -173,7 +174,17 @@ impl<'o> PodRules<'o> {
         causes.entry(pod.identity.uid.clone()).or_insert_with(|| self.find_cause(pod, findings)).clone()
     }
 
+    /// The pod's machine, if a shortage there has hit the pod.
+    pub fn shortage(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {
+        let machine = Subject::machine(pod.node.as_deref()?);
+        (findings.is_troubled(&machine) && crate::shortages::has_hit(self.seen, pod)).then_some(machine)
+    }
+
     fn find_cause(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {
+        if let Some(machine) = self.shortage(pod, findings) {
+            return Some(machine);
+        }
+
         let mut suspects = Vec::from_iter(pod.node.as_deref().map(Subject::machine));
         if pod.node.as_deref().is_some_and(|node| self.absent.contains_key(node)) {
             return suspects.pop();

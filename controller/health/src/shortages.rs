@@ -1,4 +1,4 @@
-//! The problem of a node that lacks memory or process IDs. It names the pod that has caused that, and its victims.
+//! The problems of a node whose memory, CPUs, disk time or processes are used up. Each names the pod that has caused it.
 
 use crate::findings::{Findings, ago};
 use crate::machines::{Absent, condition};
@@ -8,10 +8,16 @@ use skiff_health::shortage::{Consumer, Lack, NodeShortage};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_storage::status::size;
+use skiff_view::{Key, Pod};
 use std::time::Duration;
 
 /// A condition arrives before the report that explains it. The first alert waits for that report.
 const REPORT_WAIT: Duration = Duration::from_secs(15);
+/// A shorter saturation is ordinary work. One that lasts is a notice, and later a warning.
+const SATURATION_NOTICE: Duration = Duration::from_secs(30);
+const SATURATION_WARNING: Duration = Duration::from_secs(90);
+/// Replaces evidence that names a pod.
+pub(crate) const REDACTED: &str = "an administrator can see which pod has caused it";
 
 pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut Findings<'_>) {
     for (key, node) in seen.view.nodes.iter().filter(|(key, _)| !absent.contains_key(key.name.as_str())) {
@@ -33,13 +39,77 @@ pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut 
             }
             findings.add(problem);
         }
+
+        for problem in of_node(seen, name).iter().filter_map(|shortage| hog_problem(seen, name, shortage)) {
+            findings.add(problem);
+        }
     }
+}
+
+pub(crate) fn of_node<'o>(seen: &'o Observations, node: &str) -> &'o [NodeShortage] {
+    seen.nodes.get(node).and_then(|node| node.health.as_deref()).map_or(&[], |report| &report.shortages)
+}
+
+/// Whether a shortage of its node explains why a pod does not serve: it was stopped, or it runs but is starved.
+pub(crate) fn has_hit(seen: &Observations, pod: &Pod) -> bool {
+    let Some(node) = pod.node.as_deref() else { return false };
+    let name = pod.identity.key.to_string();
+
+    let is_hit = |shortage: &NodeShortage| match shortage.lack {
+        Lack::Cpu | Lack::DiskTime => pod.trouble.is_none() && pod.was_ready && is_lasting(shortage),
+        Lack::PodPids => shortage.consumer.as_ref().is_some_and(|hog| format!("{}/{}", hog.namespace, hog.pod) == name),
+        _ => shortage.stopped.contains(&name),
+    };
+    of_node(seen, node).iter().any(is_hit)
+}
+
+fn is_lasting(shortage: &NodeShortage) -> bool {
+    shortage.seconds >= SATURATION_NOTICE.as_secs()
+}
+
+/// The problem of a resource that has no condition in Kubernetes, and for which the node stops nothing.
+fn hog_problem(seen: &Observations, node: &str, shortage: &NodeShortage) -> Option<Problem> {
+    let Consumer { namespace, pod, used, .. } = shortage.consumer.as_ref()?;
+    let hog = seen.view.pods.get(&Key::new(namespace, pod))?;
+    let (kind, summary, usage, next_step) = match shortage.lack {
+        Lack::Cpu if is_lasting(shortage) => (
+            Kind::CpuSaturated,
+            format!("the CPUs of node {node} are saturated"),
+            format!("uses {:.2} cores", *used as f64 / 1000.0),
+            "look for a busy loop or a flood of logs in that pod, limit it with `cpus` in a Compose file or \
+             `resources.limits.cpu`, or add a machine",
+        ),
+        Lack::DiskTime if is_lasting(shortage) => (
+            Kind::DiskBusy,
+            format!("a disk of node {node} is saturated"),
+            format!("reads and writes {} a second, including its log", size(*used)),
+            "no setting limits a pod's disk time, so make that pod write less, or move it to another machine",
+        ),
+        Lack::PodPids => (
+            Kind::ProcessLimit,
+            format!("a pod on node {node} has run out of processes"),
+            format!("has reached its limit of {used} processes and threads"),
+            "look for a leak in that pod; `init: true` in a Compose file reaps exited processes, and \
+             --pod-pids-limit sets the limit",
+        ),
+        _ => return None,
+    };
+
+    // A build or a job is expected to use what it can get, and to end.
+    let duration = Duration::from_secs(shortage.seconds);
+    let is_service = hog.identity.controller().is_some_and(|owner| &*owner.kind != "Job");
+    let needs_a_person = kind == Kind::ProcessLimit || is_service && duration >= SATURATION_WARNING;
+    let severity = if needs_a_person { Severity::Warning } else { Severity::Notice };
+
+    let mut problem = Problem::new(kind, Subject::machine(node), severity, ago(seen.now, duration), summary, next_step);
+    problem.redacted_evidence = Some(REDACTED.into());
+    Some(problem.with_evidence([format!("pod {namespace}/{pod} {usage}")]))
 }
 
 fn problem(node: &str, lack: Lack, since: Timestamp, is_current: bool, shortage: Option<&NodeShortage>) -> Problem {
     let (resource, limit) = match lack {
         Lack::Memory => ("memory", "`mem_limit` in a Compose file, or `resources.limits.memory`"),
-        Lack::Pids | Lack::Other => ("process IDs", "a lower --pod-pids-limit"),
+        _ => ("process IDs", "a lower --pod-pids-limit"),
     };
     let summary = format!("node {node} {} short of {resource}", if is_current { "is" } else { "has recently been" });
 
@@ -57,7 +127,7 @@ fn problem(node: &str, lack: Lack, since: Timestamp, is_current: bool, shortage:
     let mut problem =
         Problem::new(Kind::NodePressure, Subject::machine(node), Severity::Warning, since, summary, next_step);
     problem.action = (!shortage.stopped.is_empty()).then(|| "has stopped processes to end the shortage".into());
-    problem.redacted_evidence = Some("an administrator can see which pod has caused it".into());
+    problem.redacted_evidence = Some(REDACTED.into());
     problem.with_evidence(evidence(shortage))
 }
 

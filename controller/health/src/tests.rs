@@ -5,6 +5,7 @@ mod entrances;
 mod paths;
 mod planned;
 mod risks;
+mod shortages;
 mod sites;
 mod storage;
 mod tenants;

@@ -1,6 +1,7 @@
 //! The state of a file system: its space, and whether it completes writes.
 
 use crate::forecast::Forecast;
+use crate::usage::DiskConsumer;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -60,6 +61,8 @@ pub struct DiskHealth {
     pub device: u64,
     pub space: Space,
     pub fault: Option<DiskFault>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<DiskConsumer>,
 }
 
 impl DiskHealth {

@@ -108,6 +108,8 @@ struct Progress {
     /// Since when requests have been waiting while none has completed.
     waiting_since: Option<Duration>,
     slow_samples: u32,
+    /// Its bytes per second, if it was busy during the last interval.
+    busy_throughput: Option<u64>,
     fault: Option<DiskFault>,
 }
 
@@ -126,7 +128,10 @@ impl Progress {
         self.waiting_since = (now.in_flight > 0).then_some(since);
 
         let bytes = now.sectors.saturating_sub(before.sectors) * SECTOR_BYTES;
-        let is_slow = now.busy_ms.saturating_sub(before.busy_ms) * 100 >= BUSY_PERCENT * elapsed_ms
+        let is_busy = now.busy_ms.saturating_sub(before.busy_ms) * 100 >= BUSY_PERCENT * elapsed_ms;
+        self.busy_throughput = is_busy.then_some(bytes * 1000 / elapsed_ms);
+
+        let is_slow = is_busy
             && requests * 1000 < REQUESTS_PER_SECOND_MIN * elapsed_ms
             && bytes * 1000 < BYTES_PER_SECOND_MIN * elapsed_ms;
         self.slow_samples = if is_slow { self.slow_samples + 1 } else { 0 };
@@ -179,6 +184,11 @@ impl DiskMonitor {
             Err(_) => self.latest.fault = Some(DiskFault::Failing),
         }
         Some(self.latest.clone())
+    }
+
+    /// The bytes per second that the device transfers, if it is busy most of the time.
+    pub fn busy_throughput(&self) -> Option<u64> {
+        self.progress.busy_throughput
     }
 
     fn record(&mut self, reading: &Reading) {

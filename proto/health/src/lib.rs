@@ -19,6 +19,7 @@ pub mod received;
 mod report;
 pub mod shortage;
 pub mod text;
+pub mod usage;
 
 pub use problem::{Kind, Problem, Severity, Subject, SubjectKind};
 pub use report::{Report, Scope, Site, SiteState, Workload};

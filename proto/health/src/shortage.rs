@@ -7,6 +7,14 @@ use serde::{Deserialize, Serialize};
 pub enum Lack {
     Memory,
     Pids,
+    /// A pod has reached its own limit of processes.
+    PodPids,
+    /// Reported only after an eviction, which leaves nothing on the disk to show its cause.
+    DiskSpace,
+    Cpu,
+    DiskTime,
+    /// Entries of the conntrack table.
+    Connections,
     /// A resource of a later release.
     #[default]
     #[serde(other)]
@@ -30,7 +38,8 @@ pub struct NodeShortage {
 pub struct Consumer {
     pub namespace: String,
     pub pod: String,
-    /// In bytes or processes. Both are 0 if it was stopped before it could be measured.
+    /// In bytes, processes, millicores, bytes per second or connections. Both are 0 if it was stopped before it could be
+    /// measured.
     pub used: u64,
     pub grown: u64,
 }

@@ -68,6 +68,7 @@ TABLE = [
     Row(VIEWER, "status"),
     Row(VIEWER, "timeline"),
     Row(VIEWER, "history"),
+    Row(ADMIN, "usage"),
     Row(VIEWER, "dashboard --no-open --port 0", listens=True),
     Row(EDITOR, "image import app.tar"),
     Row(EDITOR, "build --remote --push -t skiff.local/shop/built:1 ."),

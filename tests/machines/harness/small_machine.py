@@ -40,7 +40,7 @@ def _meminfo(cgroup: Path, total: int) -> str:
 class SmallMachine(SystemdMachine):
     """It runs on one core of the host, and its /proc/meminfo describes its memory cgroup.
 
-    Its /var/lib is an ext4 file system in a sparse file, which only the machine can read.
+    Its /var/lib is an ext4 file system in a sparse file, and can be read only while the machine is on.
     """
 
     memory_bytes = 2 << 30
@@ -65,6 +65,9 @@ class SmallMachine(SystemdMachine):
     def _connect(self) -> None:
         """This runs at each boot, when the cgroups exist and systemd has not started yet."""
         super()._connect()
+        self.var_lib = Path(f"/proc/{self.pid}/root/var/lib")
+        self.data_dir = self.var_lib / "skiff"
+
         cgroup = self._limit_memory()
         self._meminfo.write_text(_meminfo(cgroup, self.memory_bytes))
         self.run("mount", "--bind", self._meminfo, "/proc/meminfo")

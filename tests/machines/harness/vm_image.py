@@ -10,7 +10,7 @@ from pathlib import Path
 from harness.bench import ROOT, locked
 
 PACKAGES = (
-    "linux-image-cloud-amd64,systemd-sysv,udev,dbus,kmod,iproute2,nftables,procps,python3,docker.io,ufw,firewalld"
+    "linux-image-cloud-amd64,systemd-sysv,udev,dbus,kmod,iproute2,nftables,procps,curl,python3,docker.io,ufw,firewalld"
 )
 # Debian 13 has Docker's client in a package of its own.
 SUITE_OPTIONS = {"trixie": ["--include=docker-cli"]}

@@ -1,23 +1,21 @@
-"""On a machine of 1 GiB, a service without limits takes all memory, and hurts only itself."""
+"""On a machine of 1 GiB, a service without limits takes all memory, disk space or CPU time, and hurts only itself."""
 
 import json
+import statistics
 
 import pytest
 
-from harness.bench import BINARY, IMAGE, conditions, is_ready, run, wait_until, workload
+from harness import hogs
+from harness.bench import BINARY, IMAGE, conditions, ingress, is_ready, run, service, wait_until, workload
 from harness.installed_cluster import InstalledCluster
 from harness.small_machine import SmallMachine
 from harness.tools import require_virtual_machines
 from harness.vm import TEST_TIMEOUT, VirtualMachine
 
-_MEGABYTE = 's = "x"; while (length(s) < 1000000) s = s s'
-DATABASE = f"""exec awk 'BEGIN {{ {_MEGABYTE}; for (i = 0; i < 290; i++) a[i] = s i; system("sleep 1000000") }}'"""
-LEAK = f"""awk 'BEGIN {{ {_MEGABYTE}; while (1) {{ a[++i] = s i; if (i % 10 == 0) system("sleep 0.3") }} }}'"""
-BURST = "for i in $(seq 40); do dd if=/dev/zero bs=25M count=1 | sleep 1000000 & done; wait"
-
 
 class TinyMachine(SmallMachine):
     memory_bytes = 1 << 30
+    disk_size = "2G"
 
 
 def pod_spec(script, **container):
@@ -25,10 +23,10 @@ def pod_spec(script, **container):
     return {"containers": [container], "terminationGracePeriodSeconds": 0}
 
 
-def database():
-    spec = pod_spec(DATABASE, volumeMounts=[{"name": "data", "mountPath": "/data"}])
+def with_volume(name, script):
+    spec = pod_spec(script, volumeMounts=[{"name": "data", "mountPath": "/data"}])
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
-    return workload("StatefulSet", "db", spec, volumeClaimTemplates=[{"metadata": {"name": "data"}, "spec": claim}])
+    return workload("StatefulSet", name, spec, volumeClaimTemplates=[{"metadata": {"name": "data"}, "spec": claim}])
 
 
 def hog(name, script):
@@ -65,10 +63,10 @@ class Server:
     def is_short(self):
         return conditions(self.get("nodes")["items"][0])["MemoryPressure"] == "True"
 
-    def blames(self, name):
+    def blames(self, name, kind="NodePressure"):
         health = json.loads(self.sh("skiff status -o json || true"))["health"] or {"problems": []}
-        problems = [one for one in health["problems"] if one["kind"] == "NodePressure"]
-        return any(name in one["evidence"][0] for one in problems if one["severity"] == "warning")
+        problems = [one for one in health["problems"] if one["kind"] == kind]
+        return any(name in "".join(one["evidence"][:1]) for one in problems if one["severity"] != "notice")
 
     def release(self, app):
         name = self.wait_for_pod(app)["metadata"]["name"]
@@ -77,7 +75,7 @@ class Server:
 
 
 def check_hogs(server):
-    server.apply(database(), hog("leak", LEAK), hog("burst", BURST))
+    server.apply(with_volume("db", hogs.hold_memory(290)), hog("leak", hogs.leak(33)), hog("burst", hogs.burst(40)))
     database_uid = server.wait_for_pod("db")["metadata"]["uid"]
     score = "skiff exec db-0 -- cat /proc/1/oom_score_adj"
     server.until("the kernel would spare the database", lambda: int(server.sh(score)) < 750)
@@ -115,12 +113,60 @@ def check_shortage_of_the_host(server):
     assert server.restarts("db") == 0
 
 
+def check_growing_volume(server):
+    """The volume takes the whole disk before the node can react."""
+    server.apply(with_volume("uploads", "sleep 1000000"))
+    server.wait_for_pod("uploads")
+    server.sh("skiff exec uploads-0 -- sh -c 'echo kept >/data/first; fallocate -l 3G /data/all' || true")
+
+    def status():
+        return server.pod("uploads")["status"]["containerStatuses"][0]
+
+    server.until("its pod is stopped", lambda: status()["state"].get("waiting", {}).get("reason") == "DiskFull")
+    server.until("the problem names it", lambda: server.blames("volume default/data-uploads-0", "DiskFull"))
+    server.sh("skiff exec db-0 -- dd if=/dev/zero of=/data/table bs=1M count=10 conv=fsync")
+
+    [usage] = json.loads(server.sh("skiff usage -o json"))
+    assert next(item for item in usage["memory"]["items"] if item["content"] == "pod")["name"] == "db-0"
+    [largest, *others] = usage["disks"][0]["items"]
+    assert (largest["content"], largest["name"]) == ("volume", "data-uploads-0")
+    assert {"images", "registry", "store", "reserve"} <= {item["content"] for item in others}
+
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data-uploads-0"}}]
+    cleaner = pod_spec("rm /data/all; sleep 1000000", volumeMounts=[{"name": "data", "mountPath": "/data"}])
+    server.apply(workload("Deployment", "cleaner", {**cleaner, "volumes": volumes}))
+    server.until("the pod runs again", lambda: status()["ready"])
+    assert server.sh("skiff exec uploads-0 -- cat /data/first").strip() == "kept"
+    assert server.restarts("db") == 0
+
+
+def check_cpu_hog(server):
+    """Prints a neighbour's median latency through the proxy, with and without the hog."""
+    web = pod_spec("echo ok >/index.html; exec httpd -f -p 8080")
+    server.apply(workload("Deployment", "web", web), service("web", "10.43.0.80"), ingress("web"))
+    server.apply(hog("busy", hogs.BUSY_THREADS))
+    server.wait_for_pod("busy")
+    request = r"curl -fsS -o /dev/null -w '%{time_total}\n' -H 'Host: web' http://192.0.2.11/"
+    server.until("the site serves", lambda: server.sh(request))
+
+    def median_ms():
+        times = server.sh(f"for i in $(seq 60); do {request}; sleep 0.2; done")
+        return 1000 * statistics.median(map(float, times.split()))
+
+    calm_ms = median_ms()
+    busy = server.release("busy")
+    server.until("the problem names the hog", lambda: server.blames(busy, "CpuSaturated"))
+    print(f"median latency: {calm_ms:.1f} ms when calm, and {median_ms():.1f} ms beside the hog")
+    server.sh("skiff delete deployment busy")
+
+
 def test_a_hog_hurts_only_itself(bench):
     [machine] = InstalledCluster(bench, servers=1, kind=TinyMachine).servers
     server = Server(lambda script, **options: machine.sh(script, **options).stdout, patience_seconds=120)
 
     check_hogs(server)
     check_shortage_of_the_host(server)
+    check_growing_volume(server)
 
 
 @pytest.mark.long
@@ -135,7 +181,9 @@ def test_a_hog_hurts_only_itself_on_cgroup_v2(bench):
             ln -s /opt/skiff /usr/local/bin/skiff; systemctl enable --now /opt/systemd/skiff-server.service""")
         vm.until("the image is imported", "skiff image import /opt/image")
 
-        check_hogs(Server(vm.sh, patience_seconds=900))
+        server = Server(vm.sh, patience_seconds=900)
+        check_cpu_hog(server)
+        check_hogs(server)
         assert vm.sh("cat /sys/fs/cgroup/skiff/pods/memory.max").isdigit()
         assert "global_oom" not in vm.sh("dmesg"), "the pods have taken the memory of the host"
     finally:

@@ -8,6 +8,8 @@ mod paths;
 mod port_reports;
 pub mod probes;
 mod processes;
+mod saturation;
+pub mod usage;
 mod volumes;
 
 use crate::context::Agent;
@@ -25,6 +27,7 @@ use skiff_health::observed::{
     BypassedDenial, ClosedPort, ENTRIES_MAX, FailingTask, INTERVAL, NodeHealth, UnavailableImage, VolumeSpace,
 };
 use skiff_health::process::BusyProcess;
+use skiff_health::shortage::NodeShortage;
 use skiff_network::firewall::{Admission, Bypass};
 use skiff_objects::ingress;
 use skiff_pods::{PodDirectory, ShortageLog};
@@ -53,6 +56,9 @@ struct Latest {
     faults: watch::Sender<Vec<String>>,
     busy_processes: watch::Sender<Vec<BusyProcess>>,
     unavailable_images: watch::Sender<Vec<UnavailableImage>>,
+    /// The bytes per second of a busy disk.
+    disk_throughput: watch::Sender<Option<u64>>,
+    saturated: watch::Sender<Vec<NodeShortage>>,
 }
 
 /// Each measurement has its own loop, so that one which hangs on a disk or a path delays no report.
@@ -70,6 +76,7 @@ pub async fn run(
         stopped = paths::monitor(agent, &latest.unreachable) => stopped,
         stopped = images::monitor(agent, &latest.unavailable_images) => stopped,
         stopped = processes::monitor(agent, &history, &latest.busy_processes) => stopped,
+        stopped = saturation::monitor(agent, &pods, &latest.disk_throughput, &latest.saturated) => stopped,
         stopped = check_slowly(agent, &pods, &latest) => stopped,
     };
     Err(error)
@@ -89,8 +96,9 @@ async fn report(agent: &Agent, latest: &Latest, shortages: &ShortageLog) -> anyh
         let mut disks: Vec<DiskHealth> = Vec::new();
         for monitor in &mut monitors {
             let disk = monitor.sample().await.filter(|disk| disks.iter().all(|known| known.device != disk.device));
-            disks.extend(disk);
+            disks.extend(disk.map(|disk| DiskHealth { consumer: shortages.disk_consumer(disk.device), ..disk }));
         }
+        latest.disk_throughput.send_replace(monitors.iter().filter_map(DiskMonitor::busy_throughput).max());
 
         let (failing_backends, mut failing_tasks) = agent.dataplane.failures();
         failing_tasks.extend(FailingTask::among("agent", &tasks::statuses()));
@@ -98,7 +106,7 @@ async fn report(agent: &Agent, latest: &Latest, shortages: &ShortageLog) -> anyh
             now: jiff::Timestamp::now(),
             disks,
             volumes: truncate_entries(&latest.volumes.borrow()),
-            shortages: shortages.report(),
+            shortages: [shortages.report(), latest.saturated.borrow().clone()].concat(),
             closed_ports: truncate_entries(&closed_ports.borrow_and_update()),
             uses_cni: agent.options.network.cni_dir.is_some(),
             failing_backends: truncate_entries(&failing_backends),

@@ -39,6 +39,12 @@ pub async fn monitor(
     }
 }
 
+/// The memory of all of them together. Blocks.
+pub fn memory_bytes(agent: &Agent) -> u64 {
+    let (_, usage) = sample(agent, Monitors::new());
+    usage.values().map(|used| used.memory_bytes).sum()
+}
+
 /// Returns the monitors of the processes that run now, and the usage of each role.
 fn sample(agent: &Agent, mut known: Monitors) -> (Monitors, BTreeMap<Role, Usage>) {
     let own = std::process::id() as i32;

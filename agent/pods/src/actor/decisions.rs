@@ -110,6 +110,7 @@ impl PodActor {
 
     fn termination_reason(&self) -> Option<String> {
         let reason = self.removal_reason().or_else(|| self.observed.end.as_ref().map(describe));
+        let reason = reason.or_else(|| self.observed.awaits_disk.as_ref().map(|_| "its volume fills the disk".into()));
         reason.or_else(|| self.is_suspended().then(|| "the machine shuts down, and the pod waits for it".into()))
     }
 }

@@ -4,7 +4,7 @@ use super::PodActor;
 use crate::context::now_ms;
 use crate::eviction::shutdown::{self, KILLED, REJECTED, TERMINATED, WITHDRAWAL_MAX};
 use crate::life::observed::{Exit, Sandbox, Stage, Suspension};
-use crate::life::plan::{Action, EVICTED};
+use crate::life::plan::{Action, DISK_FULL, EVICTED};
 use crate::life::restart::restarts;
 use crate::logging::spawn_step;
 use crate::outcome::PodOutcome;
@@ -35,6 +35,7 @@ impl PodActor {
         if let Some(kill) = pressure_state.killed.filter(|kill| kill.uid == identity(self.pod()).uid) {
             self.kill_for_memory(kill);
         }
+        self.await_disk(pressure_state.awaiting_disk.get(&identity(self.pod()).uid).cloned()).await;
         if let Some(shutdown) = pressure_state.shutdown.filter(|shutdown| Tier::of(self.pod()) <= shutdown.tier) {
             let grace_seconds = shutdown::grace_limit(self.pod(), shutdown);
             let is_active = self.observed.end.is_none() && self.removal_reason().is_none();
@@ -47,6 +48,18 @@ impl PodActor {
                 self.disrupt(TERMINATED, message, grace_seconds).await;
             }
         }
+    }
+
+    /// Stops the containers while there is a `reason`. They start again without a backoff, however they have exited.
+    async fn await_disk(&mut self, reason: Option<String>) {
+        let was_waiting = std::mem::replace(&mut self.observed.awaits_disk, reason.clone()).is_some();
+        let Some(message) = reason.filter(|_| !was_waiting) else { return };
+        let Some(spec) = &self.current.pod.spec else { return };
+
+        for (name, container) in self.observed.containers.iter_mut().filter(|(_, container)| container.active()) {
+            container.replaced |= restarts(spec, name, KILLED);
+        }
+        self.ctx.event(self.pod(), None, true, DISK_FULL, message).await;
     }
 
     /// Kills a container as the kernel would. A graceful exit would count as a success, and could need more memory.

@@ -30,8 +30,9 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
             for (name, container) in &pod.containers {
                 let (Some(sandbox), Some(id)) = (&pod.sandbox, &container.running) else { continue };
                 let key = (pod.uid.clone(), id.clone());
+                let is_adopted = container.started_ms.is_some_and(|at_ms| at_ms < started_ms);
                 let forks = sandbox.denied_forks(id);
-                if forks > previous_forks.get(&key).copied().unwrap_or(0) {
+                if forks > previous_forks.get(&key).copied().unwrap_or(if is_adopted { forks } else { 0 }) {
                     report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
                 }
                 denied_forks.insert(key.clone(), forks);
@@ -39,7 +40,6 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
                 // On v2 the whole container exits, which is reported then.
                 if !ctx.deps.runtime.is_unified() {
                     let kills = sandbox.container_cgroup(id).oom_kills();
-                    let is_adopted = container.started_ms.is_some_and(|at_ms| at_ms < started_ms);
                     let known = previous_kills.get(&key).copied().unwrap_or(if is_adopted { kills } else { 0 });
                     if kills > known {
                         report_oom_kill(&ctx, &pod.object, name).instrument(logging::span(&pod.object)).await;
@@ -70,6 +70,8 @@ async fn report_oom_kill(ctx: &Context, pod: &Pod, name: &str) {
 
 pub async fn report_pid_limit(ctx: &Context, pod: &Pod) {
     let pids_max = ctx.config.pod_pids_max;
+    ctx.shortages.note_pid_limit(pod, pids_max);
+
     let message = format!(
         "The pod reached its limit of {pids_max} processes and threads; exited ones count until their parent reaps them"
     );

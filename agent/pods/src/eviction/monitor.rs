@@ -317,7 +317,8 @@ impl PressureMonitor {
         let lack = match shortage.signal {
             Signal::Memory => Lack::Memory,
             Signal::Pids => Lack::Pids,
-            _ => return has_stopped,
+            _ if has_stopped => Lack::DiskSpace,
+            _ => return false,
         };
         self.ctx.shortages.note(lack, &candidates, &stopped.map_or(Stop::None, Stop::ByNode), capacity);
         has_stopped

@@ -52,6 +52,9 @@ pub struct ObservedPod {
     /// Set while the pod waits for its machine.
     #[serde(default)]
     pub suspension: Option<Suspension>,
+    /// Why its containers must not run, while a volume of it fills the disk. The next agent decides that anew.
+    #[serde(skip)]
+    pub awaits_disk: Option<String>,
     /// Whether its kept layers hold data. `None` if it has none.
     #[serde(default)]
     pub writes_data: Option<bool>,

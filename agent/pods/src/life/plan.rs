@@ -90,6 +90,8 @@ const VOLUMES_WAIT_MS: u64 = 10_000;
 
 /// The status reason of an evicted pod.
 pub const EVICTED: &str = "Evicted";
+/// The reason for which a container waits while a volume of its pod fills the disk.
+pub const DISK_FULL: &str = "DiskFull";
 /// The grace period for evictions, as in the kubelet.
 pub const EVICTED_GRACE_SECONDS: u64 = 1;
 
@@ -125,6 +127,14 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
         if plan.is_retry_due(at_ms, now_ms) {
             stop(&mut plan, desired, spec, observed, false);
         }
+        return plan;
+    }
+
+    if observed.awaits_disk.is_some() {
+        let active = observed.containers.iter().filter(|(_, state)| state.active());
+        let kill = |name: &String| Action::Kill { name: name.clone(), grace_seconds: EVICTED_GRACE_SECONDS };
+        plan.actions.extend(active.map(|(name, _)| kill(name)));
+        finish_if_done(&mut plan, spec, observed);
         return plan;
     }
 
@@ -395,6 +405,22 @@ mod tests {
             other => format!("{other:?}").to_lowercase(),
         };
         plan.actions.iter().map(describe_action).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn nothing_runs_while_a_volume_fills_the_disk() {
+        for (policy, stage, expected) in [
+            ("Always", running(), "kill a 1"),
+            ("Always", exited(1, 0), ""),
+            ("Always", Stage::default(), ""),
+            ("Never", exited(137, 0), "end failed"),
+        ] {
+            let pod = pod(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}), false);
+            let observed = ObservedPod { awaits_disk: Some(String::new()), ..observed(&[("a", stage, true)]) };
+            let desired = DesiredPod { pod: &pod, removed: false, lacks_volumes: false };
+
+            assert_eq!(describe(&plan(desired, &observed, 100)), expected, "{policy}");
+        }
     }
 
     #[test]

@@ -126,17 +126,17 @@ pub fn status(
     status
 }
 
-/// A container that has stopped for a shutdown is waiting. The API would not let it run again after it has completed.
+/// A container that has stopped for a shutdown or a full disk is waiting. The API would not let it run again after it
+/// has completed.
 fn as_suspended(pod: &Pod, observed: &ObservedPod, container: &ContainerObserved) -> Option<ContainerObserved> {
     let exit = container.exit()?;
-    let will_resume =
-        observed.suspension.is_some() && observed.end.is_none() && pod.metadata.deletion_timestamp.is_none();
+    let stage = match observed.awaits_disk.clone() {
+        Some(message) => Stage::Waiting { reason: super::plan::DISK_FULL.into(), message, retry_ms: 0, since_ms: 0 },
+        None => observed.suspension.map(|_| Stage::default())?,
+    };
 
-    (will_resume && container.replaced).then(|| ContainerObserved {
-        stage: Stage::default(),
-        last: Some(exit.clone()),
-        ..container.clone()
-    })
+    let will_resume = container.replaced && observed.end.is_none() && pod.metadata.deletion_timestamp.is_none();
+    will_resume.then(|| ContainerObserved { stage, last: Some(exit.clone()), ..container.clone() })
 }
 
 /// Adds the allocated resources to a created container's status. A stopped container will start with them.

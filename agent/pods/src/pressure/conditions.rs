@@ -9,6 +9,7 @@ use crate::spec::critical::{Tier, is_critical};
 use crate::spec::resources::{has_claim, qos_class};
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use skiff_types::taints::tolerates;
+use std::collections::BTreeMap;
 
 /// The node's active pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct PressureState {
     pub evicted: Option<Eviction>,
     /// The container that was most recently selected to give its memory back.
     pub killed: Option<MemoryKill>,
+    /// The UIDs of the pods whose volume has filled a disk, each with the message for its status.
+    pub awaiting_disk: BTreeMap<String, String>,
     /// Set during node shutdown.
     pub shutdown: Option<Shutdown>,
 }

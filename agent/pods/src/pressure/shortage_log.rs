@@ -6,6 +6,7 @@ use crate::spec::translate::identity;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_health::shortage::{Consumer, Lack, NodeShortage};
+use skiff_health::usage::DiskConsumer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ pub struct ShortageLog {
     records: Mutex<BTreeMap<Lack, Record>>,
     /// The pods that have lost a process to the node's OOM killer, until the monitor has seen that.
     kernel_kills: Mutex<BTreeSet<Key>>,
+    /// By the device number of the disk.
+    disk_consumers: Mutex<BTreeMap<u64, DiskConsumer>>,
 }
 
 /// What has happened to pods since the previous reading.
@@ -96,6 +99,29 @@ impl ShortageLog {
 
         let room = STOPPED_MAX.saturating_sub(record.stopped.len());
         record.stopped.extend(stopped.into_iter().take(room));
+    }
+
+    /// Notes that a pod has reached its limit of processes.
+    pub(crate) fn note_pid_limit(&self, pod: &Pod, limit: u64) {
+        let id = identity(pod);
+        let consumer = Some(Consumer { namespace: id.namespace, pod: id.name, used: limit, grown: 0 });
+        let now = Instant::now();
+
+        let mut records = self.records.lock();
+        let began_at = records.get(&Lack::PodPids).map_or(now, |record| record.began_at);
+        records.insert(Lack::PodPids, Record { began_at, seen_at: now, consumer, stopped: BTreeSet::new() });
+    }
+
+    pub(crate) fn note_disk_consumer(&self, device: u64, consumer: Option<DiskConsumer>) {
+        match consumer {
+            Some(consumer) => self.disk_consumers.lock().insert(device, consumer),
+            None => self.disk_consumers.lock().remove(&device),
+        };
+    }
+
+    /// What has most likely filled the disk with this device number.
+    pub fn disk_consumer(&self, device: u64) -> Option<DiskConsumer> {
+        self.disk_consumers.lock().get(&device).cloned()
     }
 
     pub(crate) fn forget_older_than(&self, age: Duration) {

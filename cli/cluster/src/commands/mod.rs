@@ -38,4 +38,5 @@ pub mod token;
 pub mod token_key;
 pub mod uncordon;
 pub mod upgrade;
+pub mod usage;
 pub mod volume;
