@@ -18,18 +18,19 @@ from harness.bench import Bench, CommandFailed
 
 @dataclass(frozen=True)
 class Event:
-    """Something that happens during the day. `restarts` and `problems` are what the judge accepts while it lasts."""
+    """Something that happens during the day. The other fields are what the judge accepts, as in `Action`."""
 
     name: str
     run: Callable[["Day"], None]
     restarts: frozenset[str] = frozenset()
     problems: frozenset[str] = frozenset()
+    faults: frozenset[str] = frozenset()
 
 
 class Day:
-    def __init__(self, bench: Bench, seed: int) -> None:
+    def __init__(self, bench: Bench, seed: int, has_spare: bool = False) -> None:
         self.seen = Observations()
-        self.production = Production(bench)
+        self.production = Production(bench, has_spare)
         self.shop = Shop(self.production)
         self.blog = Blog(self.production)
         self.notes = Notes(self.production)
@@ -71,7 +72,7 @@ class Day:
             error = str(failure)
 
         period = Period(started, time.monotonic())
-        self.seen.actions.append(Action(period, event.name, event.restarts, event.problems, error))
+        self.seen.actions.append(Action(period, event.name, event.restarts, event.problems, event.faults, error))
         self.watcher.sample()
 
     def _audit(self) -> None:

@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterator
 
 from day.figures import highest_figures
-from day.observations import Action, Observations, Period, Sample
+from day.observations import Action, Observations, Period, Problem, Sample
 
 # Each is several times what the unoptimized build needs on a busy host, and far below what a spin or a leak reaches.
 LIMITS = {
@@ -31,6 +31,8 @@ LIMITS = {
     "log lines in a rest": 30,
 }
 PROTOCOLS = {"HTTP/1.1", "HTTP/2", "WebSocket"}
+# Skiff reports a shortage for five minutes after its end, and resolves the alert some time later.
+AFTERMATH_SECONDS = 480
 
 _DATABASE_FAULTS = re.compile(
     "|".join(
@@ -52,6 +54,11 @@ def _actions_in(seen: Observations, period: Period) -> list[Action]:
 
 def _may_restart(seen: Observations, subject: str, period: Period) -> bool:
     return any(subject in action.restarts for action in _actions_in(seen, period))
+
+
+def _is_real(seen: Observations, problem: Problem, period: Period) -> bool:
+    actions = _actions_in(seen, Period(period.start - AFTERMATH_SECONDS, period.end))
+    return any({problem.owner, f"{problem.kind} {problem.owner}"} & action.faults for action in actions)
 
 
 def _when(seen: Observations, period: Period) -> str:
@@ -111,7 +118,9 @@ def database_logs(seen: Observations) -> Iterator[str]:
 
 def alerts(seen: Observations) -> Iterator[str]:
     for alert in seen.alerts:
-        yield f"an alert arrived {_when(seen, Period(alert.time, alert.time))}: {alert.text}"
+        period = Period(alert.time, alert.time)
+        if not alert.problems or not all(_is_real(seen, problem, period) for problem in alert.problems):
+            yield f"an alert arrived {_when(seen, period)}: {alert.text}"
 
 
 def status(seen: Observations) -> Iterator[str]:
@@ -121,7 +130,8 @@ def status(seen: Observations) -> Iterator[str]:
             yield f"`status` or the list of pods failed {_when(seen, sample.period)}"
 
         for problem in sample.problems or ():
-            if problem.severity != "notice" and problem.kind not in expected:
+            is_expected = problem.kind in expected or _is_real(seen, problem, sample.period)
+            if problem.severity != "notice" and not is_expected:
                 yield f"`status` listed {problem.kind} {_when(seen, sample.period)}: {problem.summary}"
 
 

@@ -45,6 +45,9 @@ class Action:
     restarts: frozenset[str] = frozenset()
     # Kinds of problems that `status` may list.
     problems: frozenset[str] = frozenset()
+    # What is really wrong, and may be listed and sent as an alert until a few minutes later: every problem of a
+    # namespace or a machine, or one kind of them, as in "DiskFull s1".
+    faults: frozenset[str] = frozenset()
     error: str | None = None
 
 
@@ -65,6 +68,8 @@ class Problem:
     kind: str
     severity: str
     summary: str
+    # The namespace of its subject, or else the subject's name.
+    owner: str = ""
 
 
 @dataclass(frozen=True)
@@ -95,6 +100,8 @@ class Line:
     time: float
     machine: str
     text: str
+    # Those of an alert.
+    problems: tuple[Problem, ...] = ()
 
 
 @dataclass

@@ -2,6 +2,7 @@
 
 import collections
 import re
+import statistics
 from collections.abc import Iterator
 
 from day.figures import highest_figures
@@ -22,12 +23,14 @@ def figures(seen: Observations) -> Iterator[str]:
             failed = sum(bool(request.error) for request in requests)
             yield f"{kind:36}{len(times):9}{failed:8}{times[len(times) // 2]:8.0f}{times[len(times) * 99 // 100]:8.0f}"
 
-    yield f"\n{'EVENT':45}{'COUNT':>8}{'LONGEST S':>10}"
-    durations = collections.defaultdict(list)
+    yield f"\n{'EVENT':45}{'COUNT':>8}{'LONGEST S':>10}{'P50 MS':>8}"
+    periods = collections.defaultdict(list)
     for action in seen.actions:
-        durations[action.name].append(action.period.seconds)
-    for name, seconds in durations.items():
-        yield f"{name:45}{len(seconds):8}{max(seconds):10.1f}"
+        periods[action.name].append(action.period)
+    for name, of_event in periods.items():
+        during = (request.period for request in seen.requests if any(map(request.period.overlaps, of_event)))
+        median_ms = statistics.median([1000 * period.seconds for period in during] or [0])
+        yield f"{name:45}{len(of_event):8}{max(period.seconds for period in of_event):10.1f}{median_ms:8.1f}"
 
     yield f"\n{'FIGURE':45}{'HIGHEST':>8}{'LIMIT':>8}"
     for name, figure in highest_figures(seen).items():

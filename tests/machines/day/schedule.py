@@ -4,9 +4,11 @@ import random
 import time
 from collections.abc import Iterator
 
-from day import events
+from day import events, hogs
 from day.day import Event
 
+# About the time that a hog takes.
+_HOG_SECONDS = 150
 _RESTARTS = [events.restart_server(name) for name in ("s1", "s2", "s3")]
 _CHORES = [
     events.DEPLOY_NOTES,
@@ -25,13 +27,14 @@ def short_day() -> list[Event]:
     return [pause, *restarts, events.REST, events.spike(150, per_second=50), *_CHORES, events.REST]
 
 
-def long_day(seed: int, seconds: float) -> Iterator[Event]:
-    """Rounds of all events in a random order, each followed by a rest. The first round is always completed.
+def long_day(seed: int, seconds: float, faults: list[hogs.Hog]) -> Iterator[Event]:
+    """Rounds of all events in a random order, each followed by a rest, and then the hogs.
 
-    Only that round restarts the servers, because a restart would hide what a server leaks.
+    The first round is always completed. Only that one restarts the servers, because a restart would hide what a server
+    leaks.
     """
     generator = random.Random(seed)
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds - _HOG_SECONDS * len(faults)
     is_first_round = True
 
     while is_first_round or time.monotonic() < deadline:
@@ -46,3 +49,7 @@ def long_day(seed: int, seconds: float) -> Iterator[Event]:
 
         yield events.REST
         is_first_round = False
+
+    if faults:
+        yield from map(hogs.event, generator.sample(faults, len(faults)))
+        yield events.REST

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from day import judge, report, schedule
+from day import hogs, judge, report, schedule
 from day.day import Day, Event
 from harness.bench import Bench
 
 SEED = int(os.environ.get("SKIFF_DAY_SEED", "1"))
 SECONDS = int(os.environ.get("SKIFF_DAY_SECONDS", "3600"))
+HOG_NAMES = os.environ.get("SKIFF_DAY_HOGS", " ".join(hog.name for hog in hogs.HOGS)).split()
 
 
 def check_day(day: Day, events: Iterable[Event], folder: Path) -> None:
@@ -30,7 +31,9 @@ def test_a_short_day(bench: Bench, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(SECONDS + 1800)
+@pytest.mark.timeout(SECONDS + 3600)
 def test_a_long_day(bench: Bench, tmp_path: Path) -> None:
     print(f"\nSKIFF_DAY_SEED={SEED} SKIFF_DAY_SECONDS={SECONDS}")
-    check_day(Day(bench, SEED), schedule.long_day(SEED, SECONDS), tmp_path)
+    by_name = {hog.name: hog for hog in hogs.HOGS}
+    faults = [by_name[name] for name in HOG_NAMES]
+    check_day(Day(bench, SEED, has_spare=bool(faults)), schedule.long_day(SEED, SECONDS, faults), tmp_path)

@@ -13,6 +13,8 @@ DEPLOY = Period(21, 29)
 RESTART = Period(41, 49)
 CALM = Period(61, 62)
 SERVER_DOWN = Problem("ServerDown", "warning", "server s1 is down")
+DISK_FULL = Problem("DiskFull", "warning", "the disk of s1 is full", "s1")
+HOG_DOWN = Problem("WorkloadDown", "critical", "the hog is down", "hog")
 
 Plant = Callable[[Observations], object]
 
@@ -30,11 +32,12 @@ def sample(time: float) -> Sample:
 
 
 def good_day() -> Observations:
-    """A deploy replaces a pod and closes a WebSocket, and `status` notices the restart of a server."""
+    """A deploy replaces a pod and closes a WebSocket, and Skiff reports a restart of a server and a hog."""
     samples = [sample(time) for time in range(0, 101, 10)]
     samples.insert(5, replace(sample(44), problems=(SERVER_DOWN,)))
     samples.insert(6, replace(sample(45), containers=None, problems=None))
     samples[3] = replace(samples[3], problems=(Problem("WorkloadDegraded", "notice", "a pod is starting"),))
+    samples[-3] = replace(samples[-3], problems=(DISK_FULL, HOG_DOWN))
 
     return Observations(
         period=Period(0, 100),
@@ -44,7 +47,9 @@ def good_day() -> Observations:
         actions=[
             Action(DEPLOY, "deploy", frozenset({"notes/web"})),
             Action(RESTART, "restart", frozenset({"s1/server"}), frozenset({"ServerDown"})),
+            Action(Period(71, 75), "hog", faults=frozenset({"hog", "DiskFull s1"})),
         ],
+        alerts=[Line(85, "s1", "resolved", (DISK_FULL, HOG_DOWN))],
         samples=samples,
         rests=[Rest(Period(time, time + 8), processes(time), processes(time + 8)) for time in (51, 91)],
         acknowledged={"rows": {"a"}},
@@ -105,6 +110,17 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("database_logs", "InnoDB", logged("[Note] InnoDB: Starting crash recovery from checkpoint LSN=45093")),
     ("database_logs", "AOF", logged("# !!! Warning: short read while loading the AOF file appendonly.aof!!!")),
     ("alerts", "during restart: s1 is down", lambda seen: seen.alerts.append(Line(45, "s2", "s1 is down"))),
+    ("alerts", "too early", lambda seen: seen.alerts.append(Line(65, "s1", "too early", (DISK_FULL,)))),
+    (
+        "alerts",
+        "with a victim",
+        lambda seen: seen.alerts.append(Line(73, "s1", "with a victim", (DISK_FULL, replace(HOG_DOWN, owner="shop")))),
+    ),
+    (
+        "status",
+        "listed DiskFull",
+        in_samples(100, lambda one: replace(one, problems=(replace(DISK_FULL, owner="s2"),))),
+    ),
     ("status", "listed ServerDown", in_samples(100, lambda one: replace(one, problems=(SERVER_DOWN,)))),
     (
         "status",

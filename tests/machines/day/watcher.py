@@ -55,6 +55,14 @@ def _runs(pods: list[Any]) -> dict[str, frozenset[str]]:
     return {subject: frozenset(found) for subject, found in runs.items()}
 
 
+def _parse_problems(problems: list[Any]) -> tuple[Problem, ...]:
+    def parse(one: Any) -> Problem:
+        owner = one["subject"].get("namespace") or one["subject"]["name"]
+        return Problem(one["kind"], one["severity"], f"{one['summary']}: {one['evidence']}", owner)
+
+    return tuple(map(parse, problems))
+
+
 def _journal(machine: SmallMachine) -> Iterator[Line]:
     text = machine.run("journalctl", "--no-hostname", "--output=short-monotonic", "--identifier=skiff").stdout
     logged = 0.0
@@ -92,7 +100,8 @@ class Watcher:
         self.sample()
         self._seen.journal += [line for server in self._production.servers for line in _journal(server)]
         for message in self._production.receiver.messages():
-            self._seen.alerts.append(Line(message["received"], message["server"], json.dumps(message)))
+            problems = _parse_problems(message["problems"])
+            self._seen.alerts.append(Line(message["received"], message["server"], json.dumps(message), problems))
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
@@ -131,5 +140,4 @@ class Watcher:
         except CommandFailed:
             return None
 
-        problems = json.loads(status.stdout)["health"]["problems"]
-        return tuple(Problem(one["kind"], one["severity"], f"{one['summary']}: {one['evidence']}") for one in problems)
+        return _parse_problems(json.loads(status.stdout)["health"]["problems"])
