@@ -95,7 +95,8 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
     let Shortage { is_full, severity, state } = shortage(&disk.space)?;
     let kind = if is_full { Kind::DiskFull } else { Kind::DiskFilling };
     let summary = format!("the disk of {} on {name} {state}", disk.path.display());
-    let next_step = match disk.consumer.as_ref().map(|consumer| consumer.item.content) {
+    let grower = disk.consumer.as_ref().filter(|consumer| consumer.grown_bytes > 0);
+    let next_step = match grower.map(|consumer| consumer.item.content) {
         Some(Content::Volume | Content::Folder) => format!(
             "delete files in it, also with `skiff compose run` while its service is stopped, or enlarge the disk; \
              `skiff usage {name}` shows what else uses the disk"
@@ -114,7 +115,8 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
     let Some(consumer) = &disk.consumer else { return Some(problem.with_evidence([usage(&disk.space)])) };
     if !consumer.stopped.is_empty() {
         problem.severity = Severity::Critical;
-        problem.action = Some("has stopped the pods that write to it, and starts them when the disk has room".into());
+        problem.action =
+            Some("has stopped the pods whose volumes have grown, and starts them when the disk has room".into());
     }
     problem.redacted_evidence = Some(format!("{}; {REDACTED}", usage(&disk.space)));
     Some(problem.with_evidence([blame(consumer), usage(&disk.space)]))
@@ -122,7 +124,7 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
 
 fn blame(DiskConsumer { item, grown_bytes, stopped }: &DiskConsumer) -> String {
     let mut line = match grown_bytes {
-        0 => format!("the largest item is the {item}, with {}", size(item.bytes)),
+        0 => format!("no volume or pod was seen to grow; the largest item is the {item}, with {}", size(item.bytes)),
         grown => format!("the {item} has grown by {} to {}", size(*grown), size(item.bytes)),
     };
     if !stopped.is_empty() {

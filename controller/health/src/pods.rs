@@ -177,7 +177,7 @@ impl<'o> PodRules<'o> {
     /// The pod's machine, if a shortage there has hit the pod.
     pub fn shortage(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {
         let machine = Subject::machine(pod.node.as_deref()?);
-        (findings.is_troubled(&machine) && crate::shortages::has_hit(self.seen, pod)).then_some(machine)
+        (findings.is_troubled(&machine) && shortages::has_hit(self.seen, pod)).then_some(machine)
     }
 
     fn find_cause(&self, pod: &Pod, findings: &Findings<'_>) -> Option<Subject> {

@@ -412,6 +412,11 @@ impl Cgroup {
         self.find("pids").map_or(0, |dir| read_keyed(&dir.join("pids.events"), "max"))
     }
 
+    /// The largest number of processes and threads that it has had. Kernels before 6.1 do not report that.
+    pub fn peak_pids(&self) -> Option<u64> {
+        Some(read_number(&self.find("pids")?.join("pids.peak"))).filter(|peak| *peak > 0)
+    }
+
     /// Detailed statistics; unavailable values are 0.
     pub fn details(&self) -> DetailedStats {
         let stat = |controller: &str, key: &str| {

@@ -3,7 +3,7 @@
 use super::decisions::RestartReason;
 use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
-use crate::eviction::limit_events::report_pid_limit;
+use crate::eviction::limit_events::report_denied_fork;
 use crate::eviction::shutdown::KILLED;
 use crate::life::addresses::PodIps;
 use crate::life::backoff::Backoff;
@@ -83,7 +83,7 @@ impl PodActor {
                     self.report_memory_kill(&name, &exit).await;
                 }
                 if exit.code != 0 && sandbox.denied_forks(&id) > 0 {
-                    report_pid_limit(&self.ctx, self.pod()).await;
+                    report_denied_fork(&self.ctx, self.pod(), &sandbox).await;
                 }
                 self.ended(&name, exit).await;
                 if !state.gone {

@@ -163,7 +163,8 @@ impl Guard {
     /// Returns whether any was running.
     fn stop_writers(&mut self, culprit: &Suspect<'_>) -> bool {
         let message = format!(
-            "The {} has filled the disk of node {}. The pod starts again when that disk has room",
+            "The {} has filled the disk of node {}. The pod starts again when that disk has room, so delete files \
+             there with `skiff compose run`, or in another pod",
             culprit.entry.item, self.ctx.config.node_name
         );
 

@@ -97,7 +97,12 @@ fn volumes(ctx: &Context, pods: &[(Key, PodSnapshot)]) -> Vec<Entry> {
 }
 
 fn writes_to_claim(pod: &PodSnapshot, key: &Key) -> bool {
-    let mut volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let Some(spec) = &pod.object.spec else { return false };
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+    let writable: Vec<_> = mounts.filter(|mount| mount.read_only != Some(true)).map(|mount| &mount.name).collect();
+
+    let mut volumes = spec.volumes.iter().flatten().filter(|volume| writable.contains(&&volume.name));
     volumes.any(|volume| claim(&pod.object, volume).is_some_and(|(claim, is_read_only)| claim == *key && !is_read_only))
 }
 

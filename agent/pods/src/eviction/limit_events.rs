@@ -3,10 +3,14 @@
 
 use crate::context::{Context, now_ms};
 use crate::logging;
+use crate::pressure::ranking::Candidate;
+use crate::pressure::shortage_log::Stop;
 use crate::spec::resources::has_memory_limit;
-use crate::streams::directory::PodDirectory;
+use crate::streams::directory::{PodDirectory, PodSnapshot};
 use k8s_openapi::api::core::v1::Pod;
 use skiff_daemon::tasks::TaskResult;
+use skiff_health::shortage::Lack;
+use skiff_runtime::Pod as Sandbox;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +37,7 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
                 let is_adopted = container.started_ms.is_some_and(|at_ms| at_ms < started_ms);
                 let forks = sandbox.denied_forks(id);
                 if forks > previous_forks.get(&key).copied().unwrap_or(if is_adopted { forks } else { 0 }) {
-                    report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
+                    report_denied_fork(&ctx, &pod.object, sandbox).instrument(logging::span(&pod.object)).await;
                 }
                 denied_forks.insert(key.clone(), forks);
 
@@ -56,7 +60,18 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
             }
             tokio::task::coop::consume_budget().await;
         }
+
+        if ctx.shortages.take_node_pid_limit() {
+            ctx.shortages.note(Lack::Pids, &process_counts(&directory), &Stop::None, 0);
+        }
     }
+}
+
+fn process_counts(directory: &PodDirectory) -> Vec<Candidate> {
+    let count = |(key, pod): (_, PodSnapshot)| {
+        Some(Candidate { key, used: pod.sandbox?.cgroup().stats().pids, ..Candidate::default() })
+    };
+    directory.all().into_iter().filter_map(count).collect()
 }
 
 async fn report_oom_kill(ctx: &Context, pod: &Pod, name: &str) {
@@ -68,8 +83,15 @@ async fn report_oom_kill(ctx: &Context, pod: &Pod, name: &str) {
     ctx.event(pod, Some(name), true, "OOMKilled", message).await;
 }
 
-pub async fn report_pid_limit(ctx: &Context, pod: &Pod) {
+pub async fn report_denied_fork(ctx: &Context, pod: &Pod, sandbox: &Sandbox) {
     let pids_max = ctx.config.pod_pids_max;
+
+    // The kernel also counts a fork that a limit above the pod has denied.
+    if sandbox.cgroup().peak_pids().is_some_and(|peak| peak < pids_max || pids_max == 0) {
+        ctx.shortages.note_node_pid_limit();
+        let message = "The pod could not start a process, because its node has run out of process IDs";
+        return ctx.event(pod, None, true, "ProcessLimit", message.to_owned()).await;
+    }
     ctx.shortages.note_pid_limit(pod, pids_max);
 
     let message = format!(

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use skiff_health::shortage::{Consumer, Lack, NodeShortage};
 use skiff_health::usage::DiskConsumer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const STOPPED_MAX: usize = 16;
@@ -26,6 +27,8 @@ pub struct ShortageLog {
     records: Mutex<BTreeMap<Lack, Record>>,
     /// The pods that have lost a process to the node's OOM killer, until the monitor has seen that.
     kernel_kills: Mutex<BTreeSet<Key>>,
+    /// A limit above the pods has denied a fork, and their processes have not been counted since.
+    has_denied_fork: AtomicBool,
     /// By the device number of the disk.
     disk_consumers: Mutex<BTreeMap<u64, DiskConsumer>>,
 }
@@ -83,6 +86,14 @@ impl ShortageLog {
         std::mem::take(&mut self.kernel_kills.lock())
     }
 
+    pub(crate) fn note_node_pid_limit(&self) {
+        self.has_denied_fork.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_node_pid_limit(&self) -> bool {
+        self.has_denied_fork.swap(false, Ordering::Relaxed)
+    }
+
     /// Notes that a shortage goes on, and which pods have just been stopped for it.
     pub(crate) fn note(&self, lack: Lack, pods: &[Candidate], stop: &Stop, capacity: u64) {
         let now = Instant::now();
@@ -108,7 +119,8 @@ impl ShortageLog {
         let now = Instant::now();
 
         let mut records = self.records.lock();
-        let began_at = records.get(&Lack::PodPids).map_or(now, |record| record.began_at);
+        let ongoing = records.get(&Lack::PodPids).filter(|record| record.consumer == consumer);
+        let began_at = ongoing.map_or(now, |record| record.began_at);
         records.insert(Lack::PodPids, Record { began_at, seen_at: now, consumer, stopped: BTreeSet::new() });
     }
 
