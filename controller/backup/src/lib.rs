@@ -44,7 +44,7 @@ pub use repository_files::RepositoryFiles;
 pub use retention::{Held, Inventories, Inventory, Protected};
 pub use schedule::{Schedule, next_and_deadline};
 pub use skiff_routes::backup::{Contents, Stored};
-pub use sparing::{DiskThreshold, SparingFile};
+pub use sparing::{DiskThreshold, SparingFile, is_nearly_full};
 pub use store_snapshot::StoreSnapshot;
 pub use stored::{NewFile, Series, list_folder};
 pub use tracking::{Sighting, Tracked, track};

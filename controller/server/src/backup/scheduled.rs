@@ -47,6 +47,8 @@ struct Attempts {
     missing_images: Option<String>,
     /// The nodes that were down, and whose data it therefore lacks.
     awaited_nodes: Vec<String>,
+    /// It is incomplete, and the disk of its folder is nearly full.
+    awaits_space: bool,
     /// The cause of a gap has gone, so another backup is worth taking early.
     is_repaired: bool,
     catch_ups: u32,
@@ -60,6 +62,7 @@ impl Attempts {
         let saved = folder::save(server.clone(), SCHEDULED).await;
         self.is_repaired = false;
         self.awaited_nodes.clear();
+        self.awaits_space = false;
 
         match saved {
             Ok((_, summary)) => self.record_summary(server, &summary),
@@ -76,6 +79,7 @@ impl Attempts {
 
         self.awaited_nodes = nodes.filter(|node| !data::is_node_up(server, node)).collect();
         self.incomplete = summary.failure();
+        self.awaits_space = self.incomplete.is_some() && lacks_space(server);
         self.missing_images = Summary { volumes: Vec::new(), folders: Vec::new(), ..summary.clone() }.failure();
         self.save_error = None;
         self.is_uploaded = false;
@@ -126,10 +130,16 @@ impl Attempts {
             () if self.should_catch_up() => Duration::ZERO,
             () if self.save_error.is_some() => retry,
             () if self.upload_error.is_some() => retry.min(until_due),
-            () if !self.awaited_nodes.is_empty() => RETRY_DELAY.min(until_due),
+            () if self.awaits_space || !self.awaited_nodes.is_empty() => RETRY_DELAY.min(until_due),
             () => POLL_INTERVAL.min(until_due),
         }
     }
+}
+
+/// A folder that cannot be measured fails the next backup, which reports that.
+fn lacks_space(server: &ServerState) -> bool {
+    let schedule = &server.options.backup;
+    skiff_backup::is_nearly_full(&schedule.dir, schedule.disk_threshold.as_ref()).unwrap_or(false)
 }
 
 async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
@@ -141,7 +151,9 @@ async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
     loop {
         attempts.retry_delay = Duration::ZERO;
         let recovered_nodes = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(server, node)).count();
-        attempts.is_repaired |= recovered_nodes > 0;
+        let has_regained_space = attempts.awaits_space && !lacks_space(server);
+        attempts.awaits_space &= !has_regained_space;
+        attempts.is_repaired |= recovered_nodes > 0 || has_regained_space;
 
         let is_due = next <= Timestamp::now();
         if is_due || attempts.should_catch_up() || attempts.save_error.is_some() {
