@@ -65,6 +65,16 @@ impl Limits {
         }
     }
 
+    /// Like [`Limits::exceeded`], for a thread of its own.
+    pub(crate) fn wait_until_exceeded(&self) -> Error {
+        loop {
+            std::thread::sleep(CHECK_INTERVAL);
+            if let Err(error) = self.check() {
+                return error;
+            }
+        }
+    }
+
     fn check(&self) -> Result<()> {
         let stop = |reason: String| Err(Error::new(format!("the build was stopped, because {reason}")));
         if self.started.elapsed() > self.timeout {

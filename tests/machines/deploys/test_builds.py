@@ -119,6 +119,12 @@ def test_a_build_has_bounds(site):
     assert "took over 1 s" in team.failure("RUN sleep 7654", "--timeout=1")
     team.wait_until_clean()
 
+    # Nothing reads this output until the step has been stopped.
+    with team.laptop.spawn_skiff(*team.arguments("RUN echo started; yes & sleep 7654", "--timeout=10")) as process:
+        assert any(line.strip() == "started" for line in process.stdout)
+        team.wait_until_clean()
+        assert "took over 10 s" in process.stdout.read()[-1000:]
+
     team.kubectl("create", "quota", "memory", "--hard=limits.memory=400Mi")
     team.build("RUN dd if=/dev/zero of=/dev/null bs=120M count=1")
     assert "memory" in team.failure("RUN dd if=/dev/zero of=/dev/null bs=500M count=1")

@@ -16,8 +16,8 @@ use skiff_context::messages::{BaseImage, Event, Message};
 use skiff_pods::{BuildCache, BuildPod, BuildPods};
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt as _, BufReader};
-use tokio::process::Child;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStderr};
 use tokio_util::io::StreamReader;
 
 /// A wait for another build is reported after this time.
@@ -97,7 +97,9 @@ impl Build {
         pod.sandbox.cgroup().run_when_idle()?;
 
         let mut worker = self.spawn_worker(&cache, &sandbox).context("starting the builder")?;
+        let errors = worker.stderr.take().context("the builder has no error output")?;
         let result = tokio::select! {
+            reason = stop_request(errors) => Err(anyhow!(reason)),
             result = self.relay(&mut worker, pod, &cache, start, from_server) => result,
             _ = pod.sandbox.wait_exit(&pod.container.id) => Err(anyhow!("the build's pod was deleted, evicted or killed")),
         };
@@ -121,7 +123,7 @@ impl Build {
 
         let mut command = tokio::process::Command::from(skiff_build::worker::command(&cache.dir, sandbox)?);
         command.env(skiff_runtime::BINARY_CACHE, copy_dir);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()
     }
 
     /// Returns when the worker has sent its last message.
@@ -175,6 +177,19 @@ impl Build {
             Err(error) => Message::Failed { reason: format!("{error:#}") },
         })
     }
+}
+
+/// Completes with the reason if the worker exceeds a limit. Its other lines go to the log.
+async fn stop_request(errors: ChildStderr) -> String {
+    let mut lines = BufReader::new(errors).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let line = String::from_utf8_lossy(&line);
+        match line.strip_prefix(skiff_build::worker::STOP_PREFIX) {
+            Some(reason) => return reason.into(),
+            None => tracing::warn!("the builder wrote: {line}"),
+        }
+    }
+    std::future::pending().await
 }
 
 fn sandbox(pod: &BuildPod) -> anyhow::Result<Sandbox> {

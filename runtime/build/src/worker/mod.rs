@@ -25,6 +25,8 @@ use std::time::Duration;
 use tokio::task::block_in_place;
 use unsynced::Unsynced;
 
+/// Begins the line on standard error with which a worker that exceeds a limit asks its agent to kill it.
+pub const STOP_PREFIX: &str = "stop: ";
 const PROGRAM: &str = "skiff-build";
 const LOGIN_BYTES_MAX: u64 = 48 << 10;
 
@@ -77,7 +79,8 @@ fn run(dir: &Path, sandbox: &OsStr) -> Result<()> {
     executor.block_on(async {
         let builder = Builder::open_in(dir, &[], Some(sandbox))?;
         let limits = builder.limit(Duration::from_secs(job.timeout_seconds.into()))?;
-        tokio::spawn(async move { exit(Err(limits.exceeded().await)) });
+        // A client that does not read blocks the executor and the standard output.
+        std::thread::spawn(move || eprintln!("{STOP_PREFIX}{}", limits.wait_until_exceeded()));
 
         let file = Dockerfile::read(&job.dockerfile_name, &job.dockerfile)?;
         // In this place, the files are pruned like a cache mount.
