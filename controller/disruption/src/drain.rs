@@ -4,7 +4,7 @@
 //! down leave last, and only if nothing else is in the way.
 
 use crate::estimate::{cost, spare_of};
-use crate::fate::{Fate, PodCost, is_healthy};
+use crate::fate::{Fate, Hold, PodCost, is_healthy};
 use crate::left_files::LeftFiles;
 use crate::obstacle::Obstacle;
 use crate::promises::Promises;
@@ -45,6 +45,9 @@ pub struct Drain {
     busy_at: i64,
     blocked_since: Option<i64>,
     is_patient: bool,
+    /// The workloads that no longer hold the drain up, by [`owner_of`]. Each has the UIDs of its pods to delete.
+    #[serde(default)]
+    overruled: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The pods that may leave now, by the way in which they do.
@@ -69,6 +72,7 @@ impl Drain {
             busy_at: 0,
             blocked_since: None,
             is_patient: true,
+            overruled: BTreeMap::new(),
         }
     }
 
@@ -76,6 +80,23 @@ impl Drain {
     /// it was called before.
     pub fn stop_waiting(&mut self) -> bool {
         std::mem::replace(&mut self.is_patient, false)
+    }
+
+    /// Deletes the node's pods of the workloads that the notes are about, and waits for no replacement of them. Returns
+    /// the notes that have added a workload.
+    pub fn overrule<'n>(&mut self, view: &View, notes: impl IntoIterator<Item = &'n Note>) -> Vec<&'n Note> {
+        let mut added = Vec::new();
+
+        for note in notes {
+            let owner = view.pods.get(&note.pod).map(|pod| owner_of(pod));
+            let Some(owner) = owner.filter(|owner| !self.overruled.contains_key(*owner)) else { continue };
+
+            let pods = view.pods_on(&self.node).filter(|(_, pod)| owner_of(pod) == owner);
+            self.overruled.insert(owner.into(), pods.map(|(_, pod)| pod.identity.uid.clone()).collect());
+            self.affected.remove(owner);
+            added.push(note);
+        }
+        added
     }
 
     /// Call it once the view shows the cordon, and then at least once a second until the step is done or stuck.
@@ -108,7 +129,7 @@ impl Drain {
         if let Some(next) = next.filter(|_| step.is_done()) {
             step.wait(&next.pod, "waits for its turn");
         }
-        self.await_files(&cost.left_files, &mut step, now);
+        self.await_files(view, &cost.left_files, &mut step, now);
         self.keep_time(&mut step, now);
         step
     }
@@ -124,6 +145,14 @@ impl Drain {
         now: Timestamp,
     ) {
         let pod = &cost.pod;
+        if let Some(doomed) = self.overruled.get(owner_of(pod)) {
+            if doomed.contains(&pod.identity.uid) {
+                step.delete_now(pod);
+            } else if pod.node.as_deref() == Some(&self.node) {
+                step.returned.push(Note::new(pod, "has returned to the node"));
+            }
+            return;
+        }
         if promises.keeps_in_place(self.disruption, cost) {
             return;
         }
@@ -135,6 +164,7 @@ impl Drain {
         }
         if let Some(hold) = cost.budget_hold() {
             leaving.is_incomplete |= matches!(cost.fate, Fate::Replaced { .. } | Fate::Restarted { .. });
+            step.held.extend(matches!(hold, Hold::StrictBudget(_)).then(|| Note::new(pod, hold.predicate())));
             return step.wait(pod, hold.predicate());
         }
 
@@ -184,9 +214,12 @@ impl Drain {
 
     /// The machine may be switched off after the drain. The replacement of a pod that was not ready needs its files
     /// too.
-    fn await_files(&self, left: &[LeftFiles], step: &mut Step, now: Timestamp) {
+    fn await_files(&self, view: &View, left: &[LeftFiles], step: &mut Step, now: Timestamp) {
+        let is_overruled = |key: &Key| view.pods.get(key).is_some_and(|pod| self.overruled.contains_key(owner_of(pod)));
+
         for LeftFiles { service, heir } in left {
             match heir {
+                Some(heir) if is_overruled(heir) => {}
                 Some(heir) => {
                     step.waiting.push(Note { pod: heir.clone(), reason: "has yet to start with its files".into() })
                 }
@@ -311,7 +344,7 @@ impl Drain {
 
     fn keep_time(&mut self, step: &mut Step, now: Timestamp) {
         let second = now.as_second();
-        if !step.evict.is_empty() {
+        if !step.evict.is_empty() || !step.delete.is_empty() {
             self.busy_at = second;
         }
 
@@ -320,6 +353,11 @@ impl Drain {
             step.waiting.append(&mut step.blocked);
         }
     }
+}
+
+/// The UID of a pod's controller, or its own if it has none.
+fn owner_of(pod: &Pod) -> &str {
+    pod.identity.controller().map_or(&pod.identity.uid, |owner| &owner.uid)
 }
 
 fn is_silent(view: &View, node: &str) -> bool {

@@ -6,6 +6,9 @@ use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
 
+/// For a pod that is deleted by force.
+const GRACE_SECONDS_MAX: i64 = 30;
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Note {
     pub pod: Key,
@@ -33,8 +36,14 @@ pub struct Step {
     /// instead.
     pub ask: Vec<(Arc<Pod>, Value)>,
     pub evict: Vec<Arc<Pod>>,
-    /// It includes the pods in `ask` and `evict`.
+    /// The pods that [`crate::Drain::overrule`] has given up on, each with its grace period in seconds.
+    pub delete: Vec<(Arc<Pod>, i64)>,
+    /// It includes the pods in `ask`, `evict`, `delete` and `held`.
     pub waiting: Vec<Note>,
+    /// The pods whose PodDisruptionBudget will never let them go.
+    pub held: Vec<Note>,
+    /// The replacements of deleted pods that run on the node again.
+    pub returned: Vec<Note>,
     /// The Jobs and terminating pods of a reboot, which [`crate::Drain::stop_waiting`] gives up on.
     pub lingering: Vec<Note>,
     /// What needs a person.
@@ -65,6 +74,14 @@ impl Step {
     pub(crate) fn evict_now(&mut self, pod: &Arc<Pod>) {
         self.evict.push(pod.clone());
         self.wait(pod, "is being evicted");
+    }
+
+    pub(crate) fn delete_now(&mut self, pod: &Arc<Pod>) {
+        let own = pod.deletion_grace_seconds.or(pod.spec.termination_grace_period_seconds).unwrap_or(GRACE_SECONDS_MAX);
+        if !pod.is_deleting() || own > GRACE_SECONDS_MAX {
+            self.delete.push((pod.clone(), own.min(GRACE_SECONDS_MAX)));
+        }
+        self.wait(pod, "is being deleted");
     }
 
     pub(crate) fn wait(&mut self, pod: &Pod, reason: impl Into<String>) {

@@ -320,6 +320,27 @@ fn a_pod_that_tolerates_the_cordon_is_not_moved_forever() {
 }
 
 #[test]
+fn an_overruled_workload_loses_its_pod_once_and_the_others_move() {
+    let pinned = spec(json!({}), json!({"nodeName": "a", "terminationGracePeriodSeconds": 9000}));
+    let common = [cordoned("a"), workload("web", 1, &pinned), workload("db", 1, &plain()), pod("db-0", "a", &plain())];
+    let world = |name| view(&[&common[..], &[pod(name, "a", &pinned)]].concat());
+    let plan = cost(&world("web-1"), &Question::new(Disruption::Drain, "a", at(0)));
+    let promises = Promises::new(Limits::ANYTHING, [&plan]);
+    let mut drain = Drain::new("a", Disruption::Drain, at(0));
+
+    let notes = Limits::ANYTHING.objections(Disruption::Drain, &plan);
+    assert_eq!(drain.overrule(&world("web-1"), &notes).len(), 1);
+    assert!(drain.overrule(&world("web-1"), &notes).is_empty());
+
+    let step = drain.step(&world("web-1"), &promises, at(1));
+    let deleted: Vec<_> = step.delete.iter().map(|(pod, grace)| (&*pod.identity.key.name, *grace)).collect();
+    assert_eq!((deleted, step.ask.len()), (vec![("web-1", 30)], 1));
+
+    let step = drain.step(&world("web-2"), &promises, at(2));
+    assert_eq!((step.delete.len(), step.blocked.len(), step.returned.len()), (0, 0, 1));
+}
+
+#[test]
 fn a_rebalance_moves_pods_from_full_nodes_to_empty_ones() {
     let balance = |margin| Goal::Balance { margin, max: 10 };
     let with_data = with_volume(json!({"hostPath": {"path": "/x"}}));

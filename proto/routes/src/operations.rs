@@ -76,6 +76,8 @@ pub struct DrainRequest {
     pub moves: Vec<VolumeMove>,
     pub delete_emptydir_data: bool,
     pub no_downtime: bool,
+    /// Deletes the pods that would hold the drain up. A server of 0.5.0 ignores it.
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -71,6 +71,29 @@ def test_a_single_replica_serves_throughout_a_drain_and_a_shutdown(bench):
 
 
 @pytest.mark.long
+def test_a_forced_drain_deletes_only_what_is_in_its_way(bench):
+    cluster = Cluster(bench, agents=1)
+    cluster.kubectl("create", "secret", "generic", "key", "--from-literal=a=b")
+    needy = web_pod()
+    needy["containers"][0]["envFrom"] = [{"secretRef": {"name": "key"}}]
+    pods = {"web": web_pod(), "needy": needy, "guarded": web_pod(), "pinned": web_pod(nodeName="a1")}
+    deploy_on(cluster, "a1", service("web", CLUSTER_IP), *(workload("Deployment", *item) for item in pods.items()))
+    cluster.kubectl("create", "pdb", "guard", "--selector=app=guarded", "--max-unavailable=0")
+    cluster.kubectl("delete", "secret", "key")
+    assert drain(cluster, "a1", check=False).returncode == 1
+
+    with visitors(cluster) as traffic:
+        warnings = cluster["s1"].skiff("drain", "a1", "--force").stderr.splitlines()
+        traffic.wait_for_successes()
+    assert traffic.failures == []
+
+    deleted = "\n".join(line for line in warnings if "--force deletes" in line)
+    assert [name for name in pods if f"default/{name}-" in deleted] == ["needy", "guarded", "pinned"]
+    on_node = [name for name, pod in cluster.pods().items() if pod["spec"].get("nodeName") == "a1"]
+    assert [name.split("-")[0] for name in on_node] == ["pinned"]
+
+
+@pytest.mark.long
 def test_kubectl_drain_and_rebalance(bench):
     cluster = Cluster(bench, agents=1)
     web = workload("Deployment", "web", unprobed_pod(3), replicas=2)

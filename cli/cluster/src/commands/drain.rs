@@ -24,6 +24,9 @@ pub struct Options {
     /// Fail instead of leaving a workload without a pod that serves, even briefly
     #[arg(long)]
     no_downtime: bool,
+    /// Delete the pods that would hold the drain up, with their data outside persistent volumes
+    #[arg(long, conflicts_with = "no_downtime")]
+    force: bool,
     #[command(flatten)]
     progress: ProgressArgs,
     #[command(flatten)]
@@ -31,11 +34,17 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let Options { node, move_volumes, dry_run, delete_emptydir_data, no_downtime, progress, cluster } = options;
+    let Options { node, move_volumes, dry_run, delete_emptydir_data, no_downtime, force, progress, cluster } = options;
     let api = cluster.api()?;
 
-    let request =
-        Request::Drain(DrainRequest { node, move_volumes, moves: Vec::new(), delete_emptydir_data, no_downtime });
+    let request = Request::Drain(DrainRequest {
+        node,
+        move_volumes,
+        moves: Vec::new(),
+        delete_emptydir_data,
+        no_downtime,
+        force,
+    });
     let session = Session::new(&api, progress);
     session.until_interrupted(drain::run(&session, request, dry_run)).await?;
     Ok(ExitCode::SUCCESS)

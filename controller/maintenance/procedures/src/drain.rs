@@ -35,7 +35,7 @@ impl Purpose {
             Purpose::Removal => Interruption::Restart,
             Purpose::Drain | Purpose::ForcedRemoval => Interruption::Lasting,
         };
-        let may_lose_scratch = request.delete_emptydir_data || self == Purpose::ForcedRemoval;
+        let may_lose_scratch = request.delete_emptydir_data || request.force || self == Purpose::ForcedRemoval;
         Limits { outage, may_lose: self != Purpose::Removal, may_lose_scratch }
     }
 
@@ -89,6 +89,7 @@ impl NodeDrain {
 
         let mut objections: Vec<_> =
             limits.objections(question.disruption, &cost).iter().map(Note::to_string).collect();
+        let overruled = if request.force { std::mem::take(&mut objections) } else { Vec::new() };
         objections.extend(volume_objection(request, view));
         if !limits.may_lose {
             objections.extend(stopped_services(&cost));
@@ -114,7 +115,11 @@ impl NodeDrain {
             since: now,
             fewest_pods: None,
         };
-        Ok((drain, describe(request, view, &cost)))
+
+        let mut lines = describe(request, view, &cost);
+        lines
+            .extend(overruled.iter().map(|objection| Line::Stdout(format!("--force will overrule this: {objection}"))));
+        Ok((drain, lines))
     }
 
     /// The move of volumes that is under way, with its size in bytes.
@@ -178,7 +183,16 @@ impl NodeDrain {
             }
             Phase::Evicting(drain) => {
                 let step = drain.step(view, &self.promises, round.now);
-                return self.evict(&step, round);
+                let is_idle = has_lasted(self.since, IDLE_SECONDS_MAX, round.now);
+                let in_the_way = if self.request.force { in_the_way(&step, is_idle) } else { Vec::new() };
+
+                let overruled = drain.overrule(view, in_the_way);
+                if overruled.is_empty() {
+                    return self.evict(&step, round);
+                }
+                let warning = |note| format!("warning: --force deletes its workload's pods on {node}, although {note}");
+                round.lines.extend(overruled.into_iter().map(warning).map(Line::Stderr));
+                Phase::Evicting(drain.clone())
             }
         };
         self.since = round.now;
@@ -194,7 +208,7 @@ impl NodeDrain {
         if step.is_stuck() {
             let notes = join(&step.blocked, "; ");
             return State::Failed(format!(
-                "{notes}. Fix that, or delete a pod that may stop with `skiff delete pod NAME`"
+                "{notes}. Fix that, or delete a pod that may stop with `skiff delete pod NAME`, or pass --force"
             ));
         }
 
@@ -213,7 +227,10 @@ impl NodeDrain {
                 let reason = round.failure().unwrap_or_else(|| "it is checking the other copies".into());
                 format!("replicated storage has not released the node: {reason}")
             }
-            (None, None) => return self.finish(&step.down, round),
+            (None, None) => {
+                round.lines.extend(step.returned.iter().map(|note| Line::Stderr(format!("warning: {note}"))));
+                return self.finish(&step.down, round);
+            }
         };
 
         if has_lasted(self.since, IDLE_SECONDS_MAX, round.now) {
@@ -237,6 +254,15 @@ impl NodeDrain {
             round.lines.push(Line::Stdout(format!("still down: {}", join(&pods, ", "))));
         }
         State::Done
+    }
+}
+
+/// What a forced drain no longer waits for.
+fn in_the_way(step: &Step, is_idle: bool) -> Vec<&Note> {
+    match step {
+        _ if is_idle => step.blocked.iter().chain(&step.waiting).collect(),
+        _ if step.is_stuck() => step.blocked.iter().collect(),
+        _ => step.held.iter().collect(),
     }
 }
 

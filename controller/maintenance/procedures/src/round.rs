@@ -17,6 +17,8 @@ pub enum Effect {
     /// Sends this merge patch, if a dry run of the pod's eviction succeeds.
     AskToMove(Arc<Pod>, Value),
     Evict(Arc<Pod>),
+    /// Ignores PodDisruptionBudgets. The number is the grace period in seconds.
+    Delete(Arc<Pod>, i64),
     MoveVolumes(VolumeMove),
     /// Its result is a [`Response`].
     Call(Target, Action),
@@ -128,6 +130,7 @@ impl<'a> Round<'a> {
     pub fn move_pods(&mut self, step: &Step) {
         self.effects.extend(step.ask.iter().map(|(pod, patch)| Effect::AskToMove(pod.clone(), patch.clone())));
         self.effects.extend(step.evict.iter().cloned().map(Effect::Evict));
+        self.effects.extend(step.delete.iter().map(|(pod, grace)| Effect::Delete(pod.clone(), *grace)));
     }
 
     pub(crate) fn call(&mut self, target: &Target, action: Action) {

@@ -54,6 +54,7 @@ impl Command {
             moves: if self.is_thorough { volume_moves(world.view, &self.node) } else { Vec::new() },
             delete_emptydir_data: true,
             no_downtime: self.no_downtime,
+            force: false,
         };
         // The command prints these itself.
         let moved = drain.moves.iter().filter(|_| matches!(self.verb, Verb::Drain | Verb::Removal));

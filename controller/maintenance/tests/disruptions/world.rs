@@ -265,6 +265,7 @@ impl Cluster {
             Effect::AskToMove(pod, _) | Effect::Evict(pod) if !self.api.evict(&pod, true) => {}
             Effect::AskToMove(pod, patch) => self.api.patch(&core("pods"), &pod.identity.key, &patch),
             Effect::Evict(pod) => assert!(self.api.evict(&pod, false)),
+            Effect::Delete(..) => unreachable!("no drain is forced"),
             Effect::MoveVolumes(planned) => self.move_volume(&planned)?,
             Effect::HandOver => self.control = None,
             Effect::Reboot { node, boot_id } if boot_id == self.machines.boot_id(&node) => {

@@ -50,6 +50,7 @@ impl Actor<'_> {
             Effect::Uncordon(node) => self.set_cordon(&node, None).await?,
             Effect::AskToMove(pod, patch) => about_pod(&pod, self.ask_to_move(&pod, &patch).await)?,
             Effect::Evict(pod) => about_pod(&pod, self.evict(&pod, false).await)?,
+            Effect::Delete(pod, grace_seconds) => about_pod(&pod, self.delete(&pod, grace_seconds).await)?,
             Effect::MoveVolumes(planned) => {
                 let request = MoveRequest { volumes: planned.volumes, to: planned.to, class: None, dry_run: false };
                 volumes::start_for_drain(server, &self.own, &request).await.map_err(transient)?;
@@ -92,6 +93,15 @@ impl Actor<'_> {
         let key = &pod.identity.key;
         let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run, ..DeleteOptions::default() };
         self.requester.evict(&key.namespace, &key.name, &options).await
+    }
+
+    async fn delete(&self, pod: &Pod, grace_seconds: i64) -> Result<(), Status> {
+        let pods = kinds::by_resource("", "v1", "pods").ok_or_else(Status::no_such_resource)?;
+        let key = &pod.identity.key;
+        let uid = Some(pod.identity.uid.clone());
+
+        let options = DeleteOptions { uid, grace_seconds: Some(grace_seconds), ..DeleteOptions::default() };
+        self.requester.delete(&pods, &key.namespace, &key.name, &options).await.map(drop)
     }
 
     /// The Eviction API writes the same annotation for anyone who may evict the pod.
