@@ -169,7 +169,7 @@ impl ApiServer {
             async move { Ok::<_, Infallible>(guard.attach_to(server.handle(request, user.as_ref(), &address).await)) }
         });
 
-        let stream = MeteredSocket { stream, connection: origin.close_handle.clone() };
+        let stream = MeteredSocket::new(stream, origin.close_handle.clone());
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let request_timeout = first_request_timeout(first_request, &has_request);

@@ -4,6 +4,7 @@ mod accounting;
 pub mod connection;
 pub mod extra_service;
 pub mod plugins;
+mod revocation;
 
 use crate::client::Client;
 use crate::components::admission;
@@ -67,6 +68,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request};
 use http_body_util::BodyExt;
 use plugins::Plugins;
+use revocation::Access;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_objects::hpa_queries::HpaQuery;
@@ -486,18 +488,32 @@ impl ApiServer {
         if let Some(impersonation) = &impersonation {
             trace.set_impersonated(impersonation);
         }
-        let user = impersonation.map_or(user, |impersonation| impersonation.user);
+        let impersonated = impersonation.map(|impersonation| impersonation.user);
+        let is_stream = info.verb == "watch" || dispatch::is_connect(info);
+        let access = is_stream.then(|| Access::of(state, &user, impersonated.as_ref(), request.headers(), &attributes));
+        let user = impersonated.unwrap_or(user);
 
         trace.set_flow_class(state.fairness.classify(&user, info));
         let decision = authorize::decide(&state.authorizer, &user, &attributes).await?;
         trace.set_decision(&decision);
         authorize::enforce(decision, &user, &attributes)?;
-        if info.verb != "watch" && !dispatch::is_connect(info) {
+        if !is_stream {
             query.check_timeout()?;
         }
 
         let (account, connection) = accounting::open(&state.budget, &user, &mut request);
-        let response = self.route_authorized(request, info, query, user, address, trace).await?;
+        let access = access.flatten();
+        if let Some(access) = &access {
+            access.rely_on(attributes.clone());
+            if matches!(info.subresource.as_str(), "exec" | "attach" | "portforward") {
+                access.rely_on(Attributes { verb: "create".into(), ..attributes });
+            }
+        }
+
+        let mut response = self.route_authorized(request, info, query, user, address, trace).await?;
+        if let Some(access) = access {
+            response = access.guard(response, connection.clone());
+        }
         memory_budget::meter(response, account, connection).await
     }
 

@@ -47,6 +47,11 @@ impl PolicyCache {
         self.policy.catch_up(store).await
     }
 
+    /// Is notified after each change of the policy, and whenever the cache catches up.
+    pub fn changes(&self) -> tokio::sync::watch::Receiver<skiff_store::Revision> {
+        self.policy.reached()
+    }
+
     /// Watches the store until it stops.
     pub async fn follow(self, store: ObjectStore) -> TaskResult {
         self.policy.follow(store, format!("{}{GROUP}/", keys::ROOT)).await

@@ -9,6 +9,7 @@ use crate::components::auth::user::{UNAUTHENTICATED, UserInfo};
 use crate::handlers::request_trace::RequestTrace;
 use crate::protocol::http::request::RequestInfo;
 use crate::protocol::memory_budget::{self, SMALL_BYTES, cost};
+use crate::server::revocation::Access;
 use crate::server::{ApiServer, PeerCertificate, accounting};
 use axum::body::Body;
 use axum::response::Response;
@@ -68,7 +69,7 @@ impl ApiServer {
 
         let (parts, body) = request.into_parts();
         let outcome = match self.admit(service, &parts, certificate, &mut trace).await {
-            Ok(user) => self.call_metered(service, Request::from_parts(parts, body), user).await,
+            Ok((user, access)) => self.call_metered(service, Request::from_parts(parts, body), user, access).await,
             Err(status) => Err(status),
         };
         let response = outcome.unwrap_or_else(|status| service.error_response(&trace.record_error(status)));
@@ -83,6 +84,7 @@ impl ApiServer {
         service: &dyn ExtraService,
         mut request: Request<Body>,
         user: UserInfo,
+        access: Option<Arc<Access>>,
     ) -> Result<Response, Status> {
         let (account, connection) = accounting::open(&self.state.budget, &user, &mut request);
         let is_large = request.body().size_hint().exact().is_none_or(|bytes| bytes > SMALL_BYTES as u64);
@@ -92,7 +94,10 @@ impl ApiServer {
         }
 
         request.extensions_mut().insert(user.clone());
-        let response = service.handle(request, self.permission_check(user)).await;
+        let mut response = service.handle(request, self.permission_check(user, access.clone())).await;
+        if let Some(access) = access {
+            response = access.guard(response, connection.clone());
+        }
         memory_budget::meter(response, account, connection).await
     }
 
@@ -103,7 +108,7 @@ impl ApiServer {
         request: &Parts,
         certificate: Option<&UserInfo>,
         trace: &mut RequestTrace,
-    ) -> Result<UserInfo, Status> {
+    ) -> Result<(UserInfo, Option<Arc<Access>>), Status> {
         let peer: Option<&PeerCertificate> = request.extensions.get();
         self.check_certificate(peer)?;
         let path = request.uri.path();
@@ -121,24 +126,36 @@ impl ApiServer {
         if let Some(impersonation) = &impersonation {
             trace.set_impersonated(impersonation);
         }
-        let user = impersonation.map_or(user, |impersonation| impersonation.user);
+        let impersonated = impersonation.map(|impersonation| impersonation.user);
+        let access = Access::of(&self.state, &user, impersonated.as_ref(), &request.headers, attributes);
+        let user = impersonated.unwrap_or(user);
 
         if let Some(required) = required {
             let decision = authorize::decide(&self.state.authorizer, &user, &required).await?;
             trace.set_decision(&decision);
             authorize::enforce(decision, &user, &required)?;
+            if let Some(access) = &access {
+                access.rely_on(required);
+            }
         }
-        Ok(user)
+        Ok((user, access))
     }
 
-    fn permission_check(&self, user: UserInfo) -> PermissionCheck {
+    fn permission_check(&self, user: UserInfo, access: Option<Arc<Access>>) -> PermissionCheck {
         let state = self.state.clone();
         let user = Arc::new(user);
         Arc::new(move |permission| {
             let state = state.clone();
             let user = user.clone();
+            let access = access.clone();
             Box::pin(async move {
-                matches!(authorize::decide(&state.authorizer, &user, &permission.into()).await, Ok(Decision::Allow(_)))
+                let permission = Attributes::from(permission);
+                let decision = authorize::decide(&state.authorizer, &user, &permission).await;
+                let is_allowed = matches!(decision, Ok(Decision::Allow(_)));
+                if is_allowed && let Some(access) = access {
+                    access.rely_on(permission);
+                }
+                is_allowed
             })
         })
     }
