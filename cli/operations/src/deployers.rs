@@ -136,13 +136,20 @@ async fn bind(api: &Api, namespace: &str, name: &str, role_kind: &str, subject: 
     Ok(())
 }
 
+/// Includes another namespace's credentials that this one admits, as after a restore under another name.
 pub async fn list(api: &Api) -> anyhow::Result<Vec<Credential>> {
     let prefix = account_name(api, "");
     let accounts = accounts(api).list(&Selector::ALL).await?;
+    let bindings = api.namespaced::<RoleBinding>(&api.namespace).raw().list(&Selector::ALL).await?;
 
+    let bound_name = |account: &Value| {
+        let is_account = |subject: &Value| subject["namespace"] == NAMESPACE && subject["name"] == meta::name(account);
+        let mut bound = bindings.iter().filter(|binding| meta::list_at(binding, &["subjects"]).iter().any(is_account));
+        bound.find_map(|binding| meta::name(binding).strip_prefix(&binding_name("")))
+    };
     let credentials = accounts.iter().filter_map(|account| {
         Some(Credential {
-            name: meta::name(account).strip_prefix(&prefix)?.into(),
+            name: meta::name(account).strip_prefix(&prefix).or_else(|| bound_name(account))?.into(),
             created: meta::str_at(account, &["metadata", "creationTimestamp"]).into(),
             expires: meta::annotation(account, EXPIRES).unwrap_or_default().into(),
         })

@@ -53,6 +53,8 @@ def test_a_copy_takes_neither_the_site_nor_the_folder(bench):
     shop.write("data/index.html", "yesterday")
     shop("up")
     shop.sh("web", "echo photo >/uploads/a")
+    account = "--serviceaccount=skiff-deployers:shop.ci"
+    cluster.kubectl("-n", "shop", "create", "rolebinding", "skiff:deployer:ci", "--clusterrole=skiff:deployer", account)
     back_up(cluster)
     shop.write("data/index.html", "today")
     assert {row["size"] for row in json.loads(cluster["s1"].skiff("volume", "ls", "-ojson").stdout)} == {"0Gi", "10Gi"}
@@ -60,6 +62,7 @@ def test_a_copy_takes_neither_the_site_nor_the_folder(bench):
     output = restore(cluster, *COPY)
     assert "left out the host shop.example" in output and "left out port 8000" in output
     assert "`skiff compose -p staging up`" in output and "web.shop still leads to the original" in output
+    assert "skiff:deployer" not in cluster.kubectl("-n", "staging", "get", "rolebindings").stdout
     found = wait_until("the copy runs", lambda: in_copy(shop, "web", "cat /uploads/a /data/index.html"))
     assert found == "photo\nyesterday"
     assert cluster["s1"].sh("stat -c %a /var/lib/skiff-copies").stdout == "700\n"

@@ -1,12 +1,14 @@
 """A team deploys with a project's credential, stored variables and its own registry login."""
 
+import contextlib
 import json
 import os
+import subprocess
 
 import pytest
 
 from deploys.test_compose_lifecycle import IDLE, Project, service
-from harness.bench import BINARY, IMAGE, Cluster, wait_until, workload
+from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, wait_until, workload
 from harness.private_registry import HOST, PrivateRegistry
 from harness.workstation import Laptop
 
@@ -65,6 +67,53 @@ def assert_private(cluster, namespace, *more_names):
     cluster.kubectl("delete", "pod", "--wait=false", *pods)
 
 
+def check_reach(cluster, project):
+    """The credential takes neither another project's place, an outside address nor the servers' memory."""
+
+    def denial(manifest):
+        arguments = (f"--kubeconfig={project.kubeconfig}", "create", "--dry-run=server", "-f", "-")
+        return cluster.laptop.kubectl(*arguments, input=json.dumps(manifest), check=False).stderr
+
+    def published_on(address):
+        spec = {"externalIPs": [address], "ports": [{"port": 8000}]}
+        return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "outside"}, "spec": spec}
+
+    cluster.kubectl("create", "priorityclass", "high", "--value=5")
+    for name in ("high", "system-node-critical"):
+        assert f"priority class {name}" in denial(pod("first", priorityClassName=name))
+    assert "100000 pods" in denial(workload("Deployment", "many", pod("")["spec"], replicas=100_000))
+
+    assert denial(published_on(cluster["a1"].address)) == ""
+    assert "no node's address" in denial(published_on("198.51.100.7"))
+    cluster.kubectl("annotate", "namespace", "shop", "skiff.dev/allowed-external-ips=198.51.100.0/24")
+    assert denial(published_on("198.51.100.7")) == ""
+
+
+@contextlib.contextmanager
+def open_streams(cluster, project):
+    """Yields the credential's watch, log, exec and port forward, once each has printed a line."""
+    project.sh("web", "echo ready >/proc/1/fd/1")
+    kubectl = (KUBECTL, f"--kubeconfig={project.kubeconfig}")
+    commands = [
+        (*kubectl, "get", "secrets", "--watch"),
+        (*kubectl, "logs", "--follow", "deploy/web"),
+        (*kubectl, "exec", "deploy/web", "--", "sh", "-c", "echo ready; sleep 1000"),
+        (*kubectl, "port-forward", "deploy/web", ":80"),
+        (BINARY, "compose", f"--kubeconfig={project.kubeconfig}", "-p", "shop", "logs", "--follow", "web"),
+    ]
+
+    with contextlib.ExitStack() as stack:
+        streams = []
+        for command in commands:
+            stream = stack.enter_context(subprocess.Popen(cluster.laptop.command(*command), stdout=subprocess.PIPE))
+            stack.callback(stream.kill)
+            streams.append(stream)
+
+        assert all(stream.stdout.readline() for stream in streams)
+        assert all(stream.poll() is None for stream in streams)
+        yield streams
+
+
 def test_a_colleague_deploys_without_the_env_file(cluster):
     web = service(volumes=UPLOADS, secrets=["password"], environment={"KEY": "${KEY}", "URL": "db://${KEY}@db"})
     web["command"] = f"""sh -c 'echo "$$0" >/tmp/argument; {IDLE}' --key='${{KEY}}'"""
@@ -99,7 +148,10 @@ def test_a_colleague_deploys_without_the_env_file(cluster):
     project("rollback")
     assert project.sh("web", 'echo "$KEY"') == KEY
 
-    access(cluster, "shop", "revoke", "ci")
+    check_reach(cluster, project)
+    with open_streams(cluster, project) as streams:
+        access(cluster, "shop", "revoke", "ci")
+        wait_until("the streams have ended", lambda: all(stream.poll() is not None for stream in streams))
     access(cluster, "shop", "grant", "ci")
     assert "Unauthorized; the credential has expired, was revoked" in project("ps", check=False).stderr
 

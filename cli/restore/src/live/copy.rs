@@ -3,6 +3,7 @@
 use super::plan::Plan;
 use super::saved::Saved;
 use anyhow::ensure;
+use skiff_api::admission::deployer;
 use skiff_backup::{Backup, Volume};
 use skiff_base::escape::Escape as _;
 use skiff_client::Api;
@@ -150,6 +151,12 @@ impl NamespaceCopy {
             record.move_to_copy(&self.restraint);
             record.write(object)?;
             return Ok(true);
+        }
+
+        if meta::kind(object) == "RoleBinding" && object["roleRef"]["name"] == deployer::ROLE {
+            let line = format!("RoleBinding {}: left out; grant the copy its own credential", meta::name(object));
+            self.lines.push((meta::uid(object).to_owned(), line));
+            return Ok(false);
         }
 
         if let Some(project) = &self.restraint.lineage.renamed_project {

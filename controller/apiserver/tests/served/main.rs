@@ -18,6 +18,7 @@ mod identities;
 mod key_writers;
 mod kinds;
 mod lists;
+mod namespace_size;
 mod networking;
 mod node_scope;
 mod nodes;

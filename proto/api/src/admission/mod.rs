@@ -4,6 +4,7 @@
 
 pub mod conditions;
 pub mod deployer;
+pub mod deployer_fields;
 pub mod limits;
 pub mod matching;
 pub mod mutating;

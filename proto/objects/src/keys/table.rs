@@ -34,6 +34,9 @@ const SETTINGS: &[Declaration] = &[
     annotation("skiff.dev/await-ports", &["Pod", "Deployment"], &[Users],
         "With `false`, a pod without a readiness probe [serves](failover.md#when-a-pod-serves) as soon as it runs. \
          `skiff compose` sets it on a Deployment whose new version no longer publishes a port"),
+    annotation("skiff.dev/allowed-external-ips", &["Namespace"], &[Administrators],
+        "Addresses or ranges, separated by commas, that a [project's credential](security.md#a-projects-credential) \
+         may publish ports on, besides those of the nodes"),
     annotation("skiff.dev/no-backup", &["PersistentVolumeClaim", "Namespace", "Pod"], &[Users],
         "[Leaves its data out of backups](../tasks/backup-restore.md#what-is-covered), and out of their problems"),
     annotation("skiff.dev/backup-pause", &["Pod"], &[Users],

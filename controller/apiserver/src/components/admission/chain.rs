@@ -1,5 +1,6 @@
 //! State of the admission chain: webhook configurations, admission policies and the optional plugins.
 
+use super::allowances::Allowances;
 use super::optional::{AdmissionOptions, OptionalPlugins};
 use super::policy_cache::Policies;
 use super::webhook_cache::Webhooks;
@@ -17,6 +18,7 @@ pub struct AdmissionChain {
     pub(super) authorizer: Arc<AuthorizerChain>,
     pub(super) converter: Converter,
     pub(super) optional: OptionalPlugins,
+    pub(super) allowances: Allowances,
     pub webhooks: Webhooks,
     pub policies: Policies,
 }
@@ -34,6 +36,8 @@ impl AdmissionChain {
         let policies = Policies::default();
         context.spawn_cache("webhook-cache", &webhooks, Webhooks::follow);
         context.spawn_cache("admission-policy-cache", &policies, Policies::follow);
-        Ok(AdmissionChain { context, dialer, metrics, authorizer, converter, optional, webhooks, policies })
+
+        let allowances = Allowances::default();
+        Ok(AdmissionChain { context, dialer, metrics, authorizer, converter, optional, allowances, webhooks, policies })
     }
 }

@@ -11,7 +11,7 @@ use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 
 /// All objects of a cluster-scoped kind.
-async fn list_all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
+pub(super) async fn list_all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
     let response = context.scan(&keys::prefix_of(group, resource)).await?;
     Ok(response.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }

@@ -3,28 +3,65 @@
 //! RBAC cannot express this: the right to create pods includes every ServiceAccount of the namespace, and the right to
 //! exec includes every pod. Templates are checked too, because controllers create their pods.
 
+use super::classes::list_all;
+use super::networking::external_ips;
 use super::request::Admission;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::admission::deployer::{GROUP, excess_of_pod, excess_of_secret};
+use skiff_api::admission::deployer::{self, ALLOWED_EXTERNAL_IPS, GROUP, excess_of_pod, excess_of_secret};
+use skiff_api::admission::deployer_fields::{self, first_denied};
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_types::meta;
+use std::net::IpAddr;
 
-pub fn check_write(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
+pub async fn check_write(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
     if object.is_null() || !admission.call.user.is_in(GROUP) {
         return Ok(());
     }
 
     let kind = &admission.call.kind;
-    let excess = if kind.is("", "Secret") {
-        excess_of_secret(object)
-    } else if kind.is("", "Pod") {
-        excess_of_pod(object)
-    } else {
-        kind.rules.pod_template().and_then(|path| meta::at(object, path)).and_then(excess_of_pod)
+    let template = kind.rules.pod_template().and_then(|path| meta::at(object, path));
+    let pod = if kind.is("", "Pod") { Some(object) } else { template };
+    let excess = match pod {
+        Some(pod) => match excess_of_pod(pod) {
+            None => excess_priority(admission, pod).await?,
+            excess => excess,
+        },
+        None if kind.is("", "Secret") => excess_of_secret(object),
+        None if kind.is("", "Service") => foreign_external_ip(admission, object).await?,
+        None => None,
     };
-    deny(admission, meta::name(object), excess)
+
+    // The list knows no kinds that an administrator has added to the role.
+    let schema = kind.schema().filter(|schema| deployer_fields::is_listed(schema));
+    let denied_field = || Some(format!("sets {}", first_denied(schema?, object)?));
+    deny(admission, meta::name(object), excess.or_else(denied_field))
+}
+
+async fn excess_priority(admission: &Admission<'_>, pod: &Value) -> Result<Option<String>, Status> {
+    let classes = list_all(&admission.chain.context, "scheduling.k8s.io", "priorityclasses").await?;
+    Ok(deployer::excess_priority(pod, &Vec::from_iter(&classes)))
+}
+
+/// An address that the Service already has may stay.
+async fn foreign_external_ip(admission: &Admission<'_>, service: &Value) -> Result<Option<String>, Status> {
+    let old = admission.old.map(external_ips).unwrap_or_default();
+    let added = &external_ips(service) - &old;
+    if added.is_empty() {
+        return Ok(None);
+    }
+
+    let context = &admission.chain.context;
+    let key = keys::object_of("", "namespaces", "", admission.call.key_namespace());
+    let namespace = context.read_key(&key, Consistency::Linearizable).await?.map(|stored| stored.decode());
+    let allowed = namespace.as_ref().and_then(|namespace| meta::annotation(namespace, ALLOWED_EXTERNAL_IPS));
+
+    let nodes = list_all(context, "", "nodes").await?;
+    let addresses = nodes.iter().flat_map(|node| meta::list_at(node, &["status", "addresses"]));
+    let of_nodes: Vec<IpAddr> = addresses.filter_map(|entry| meta::str_at(entry, &["address"]).parse().ok()).collect();
+
+    Ok(added.into_iter().find_map(|ip| deployer::excess_external_ip(ip, &of_nodes, allowed.unwrap_or_default())))
 }
 
 /// Checks exec, attach and port-forward.
@@ -47,4 +84,32 @@ fn deny(admission: &Admission<'_>, name: &str, excess: Option<String>) -> Result
     let reason =
         format!("it {excess}, which a project's credential does not allow; remove that, or ask an administrator");
     Err(Status::forbidden(&kind.group, &kind.plural, name, &reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_api::admission::deployer::ROLE;
+
+    #[test]
+    fn every_field_that_the_role_can_write_is_classified() {
+        let roles: Value = skiff_json::from_str(include_str!("../../../data/bootstrap-rbac.json")).unwrap();
+        let role = roles.as_object().unwrap().values().map(|section| &section[ROLE]).find(|role| !role.is_null());
+        let has = |rule: &Value, list: &str, name: &str| meta::list_at(rule, &[list]).iter().any(|item| item == name);
+
+        let mut checked = 0;
+        for kind in skiff_api::kinds::builtin().served() {
+            let is_writable = |rule: &Value| {
+                has(rule, "apiGroups", &kind.group)
+                    && has(rule, "resources", &kind.plural)
+                    && ["create", "update", "patch"].iter().any(|verb| has(rule, "verbs", verb))
+            };
+            if meta::list_at(role.unwrap(), &["rules"]).iter().any(is_writable) {
+                let missing = deployer_fields::unclassified(kind.schema().unwrap());
+                assert!(missing.is_empty(), "classify these in proto/api/schema/deployer.txt: {missing:?}");
+                checked += 1;
+            }
+        }
+        assert!(checked >= 12, "{checked}");
+    }
 }

@@ -3,6 +3,7 @@
 //! There are two phases, as upstream: [`Admission::mutate`] may change the object, and [`Admission::validate`] may only
 //! reject it. Each rule has its own file. Validating webhooks run last, in [`Admission::call_validating_webhooks`].
 
+mod allowances;
 mod authorizer;
 mod certificates;
 mod chain;
@@ -15,6 +16,7 @@ mod large_pods;
 mod limits;
 mod list_limits;
 mod namespace;
+mod namespace_size;
 mod networking;
 pub mod node;
 mod operation;
@@ -155,12 +157,13 @@ impl Admission<'_> {
         skiff_objects::size::check(object, self.old)?;
         list_limits::check(self, object)?;
         large_pods::check(self, object).await?;
+        namespace_size::check(self, object).await?;
         namespace::protect_system_namespaces(self)?;
         node::restrict(self, object).await?;
         limits::check(self, object).await?;
         pod_secrets::check(self, object).await?;
         pod_security::check(self, object).await?;
-        deployers::check_write(self, object)?;
+        deployers::check_write(self, object).await?;
         optional_steps::check(self, object)?;
         classes::one_default_priority(self, object).await?;
         classes::check_expansion(self, object).await?;

@@ -95,7 +95,7 @@ fn ingress_warnings(namespace: &str, ingress: &Value) -> Vec<String> {
     denial.chain(middlewares).chain(settings.ignored.iter().cloned()).chain(paths).collect()
 }
 
-fn external_ips(service: &Value) -> BTreeSet<IpAddr> {
+pub(super) fn external_ips(service: &Value) -> BTreeSet<IpAddr> {
     list_at(service, &["spec", "externalIPs"]).iter().filter_map(|ip| ip.as_str()?.parse().ok()).collect()
 }
 
