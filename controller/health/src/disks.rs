@@ -1,9 +1,8 @@
 //! Problems of disks and volumes: full, filling, or not completing writes.
 
-use crate::findings::Findings;
+use crate::findings::{Findings, REDACTED};
 use crate::machines::condition;
 use crate::observations::Observations;
-use crate::shortages::{self, REDACTED};
 use skiff_health::disk::{DiskFault, DiskHealth, Space};
 use skiff_health::shortage::{Consumer, Lack};
 use skiff_health::text::{duration, names};
@@ -135,7 +134,7 @@ fn blame(DiskConsumer { item, grown_bytes, stopped }: &DiskConsumer) -> String {
 
 /// An eviction frees the disk at once, and the pod's replacement would fill it again unnoticed.
 fn eviction_problem(seen: &Observations, name: &str) -> Option<Problem> {
-    let shortage = shortages::of_node(seen, name).iter().find(|shortage| shortage.lack == Lack::DiskSpace)?;
+    let shortage = seen.shortages_of(name).iter().find(|shortage| shortage.lack == Lack::DiskSpace)?;
     let Consumer { namespace, pod, .. } = shortage.consumer.as_ref().filter(|consumer| !consumer.pod.is_empty())?;
     let summary = format!("a disk of node {name} has recently been full");
 

@@ -4,6 +4,9 @@ use jiff::{SignedDuration, Timestamp};
 use skiff_health::{Kind, Problem, Severity, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Replaces evidence that names a pod.
+pub(crate) const REDACTED: &str = "an administrator can see which pod has caused it";
+
 /// A lost machine's pods are evicted within this time. What fails later has another cause.
 const AFTERMATH: SignedDuration = SignedDuration::from_mins(8);
 

@@ -1,8 +1,7 @@
 //! Problems of nodes: lost, not Ready, or with a fault of the host.
 
-use crate::findings::{Findings, ago};
+use crate::findings::{Findings, REDACTED, ago};
 use crate::observations::{Contact, Observations};
-use crate::shortages;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use skiff_health::observed::BypassedDenial;
@@ -184,9 +183,9 @@ fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Probl
 
 /// A full conntrack table is one of the faults.
 fn with_connection_hog(seen: &Observations, name: &str, mut problem: Problem) -> Problem {
-    let shortage = shortages::of_node(seen, name).iter().find(|shortage| shortage.lack == Lack::Connections);
+    let shortage = seen.shortages_of(name).iter().find(|shortage| shortage.lack == Lack::Connections);
     if let Some(Consumer { namespace, pod, used, .. }) = shortage.and_then(|shortage| shortage.consumer.as_ref()) {
-        problem.redacted_evidence = Some(format!("{}; {}", problem.evidence.join("; "), shortages::REDACTED));
+        problem.redacted_evidence = Some(format!("{}; {}", problem.evidence.join("; "), REDACTED));
         problem.evidence.insert(0, format!("pod {namespace}/{pod} has {used} connections in the conntrack table"));
     }
     problem

@@ -5,6 +5,7 @@ use skiff_health::observed::{NodeHealth, ServerHealth};
 use skiff_health::planned::Planned;
 use skiff_health::probe::Records;
 use skiff_health::prospect::{Prospect, Prospects};
+use skiff_health::shortage::NodeShortage;
 use skiff_reconcile::sites::Site;
 use skiff_routes::addresses::VirtualIpStatus;
 use skiff_routes::backup::ClusterStatus;
@@ -101,6 +102,10 @@ impl Observations {
     /// The nodes that have a recent report.
     pub(crate) fn node_reports(&self) -> impl Iterator<Item = (&str, &NodeHealth)> {
         self.nodes.iter().filter_map(|(name, node)| Some((name.as_str(), node.health.as_deref()?)))
+    }
+
+    pub(crate) fn shortages_of(&self, node: &str) -> &[NodeShortage] {
+        self.nodes.get(node).and_then(|node| node.health.as_deref()).map_or(&[], |report| &report.shortages)
     }
 
     /// The recent report of a pod's node.

@@ -1,6 +1,6 @@
-//! The problems of a node whose memory, CPUs, disk time or processes are used up. Each names the pod that has caused it.
+//! The problems of a node whose memory, CPUs, disk time or processes are used up, each with the pod that caused it.
 
-use crate::findings::{Findings, ago};
+use crate::findings::{Findings, REDACTED, ago};
 use crate::machines::{Absent, condition};
 use crate::observations::Observations;
 use jiff::Timestamp;
@@ -16,9 +16,6 @@ const REPORT_WAIT: Duration = Duration::from_secs(15);
 /// A shorter saturation is ordinary work. One that lasts is a notice, and later a warning.
 const SATURATION_NOTICE: Duration = Duration::from_secs(30);
 const SATURATION_WARNING: Duration = Duration::from_secs(90);
-/// Replaces evidence that names a pod.
-pub(crate) const REDACTED: &str = "an administrator can see which pod has caused it";
-
 pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut Findings<'_>) {
     for (key, node) in seen.view.nodes.iter().filter(|(key, _)| !absent.contains_key(key.name.as_str())) {
         let name = key.name.as_str();
@@ -40,14 +37,10 @@ pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut 
             findings.add(problem);
         }
 
-        for problem in of_node(seen, name).iter().filter_map(|shortage| hog_problem(seen, name, shortage)) {
+        for problem in seen.shortages_of(name).iter().filter_map(|shortage| hog_problem(seen, name, shortage)) {
             findings.add(problem);
         }
     }
-}
-
-pub(crate) fn of_node<'o>(seen: &'o Observations, node: &str) -> &'o [NodeShortage] {
-    seen.nodes.get(node).and_then(|node| node.health.as_deref()).map_or(&[], |report| &report.shortages)
 }
 
 /// Whether a shortage of its node explains why a pod does not serve: it was stopped, or it runs but is starved.
@@ -60,7 +53,7 @@ pub(crate) fn has_hit(seen: &Observations, pod: &Pod) -> bool {
         Lack::PodPids => shortage.consumer.as_ref().is_some_and(|hog| format!("{}/{}", hog.namespace, hog.pod) == name),
         _ => shortage.stopped.contains(&name),
     };
-    of_node(seen, node).iter().any(is_hit)
+    seen.shortages_of(node).iter().any(is_hit)
 }
 
 fn is_lasting(shortage: &NodeShortage) -> bool {

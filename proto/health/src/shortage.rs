@@ -38,8 +38,8 @@ pub struct NodeShortage {
 pub struct Consumer {
     pub namespace: String,
     pub pod: String,
-    /// In bytes, processes, millicores, bytes per second or connections. Both are 0 if it was stopped before it could be
-    /// measured.
+    /// In bytes, processes, millicores, bytes per second or connections. Both are 0 if it was stopped before it could
+    /// be measured.
     pub used: u64,
     pub grown: u64,
 }
