@@ -115,7 +115,7 @@ mod tests {
 
         let expected = [
             "Disk of /data on a: 8.00 MiB used, 1.00 GiB available",
-            "     5.00 MiB   folder /srv/a\\nb of shop",
+            "     5.00 MiB   folder /srv/a b of shop",
             "     3.00 MiB   2 more, which `skiff usage a` lists",
         ];
         assert_eq!(section("a", &pool, 1).lines().collect::<Vec<_>>(), expected);

@@ -15,6 +15,7 @@ async fn an_editor_cannot_fill_the_server_unless_a_quota_allows_it() -> anyhow::
         "subjects": [{"kind": "User", "name": "editor"}],
     });
     cluster.create("rbac.authorization.k8s.io", "rolebindings", "default", binding).await?;
+    cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "default"}})).await?;
 
     let pod = |name: &str| json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let create = async |object: Value| {
