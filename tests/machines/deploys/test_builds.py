@@ -120,7 +120,9 @@ def test_a_build_has_bounds(site):
     team.wait_until_clean()
 
     # Nothing reads this output until the step has been stopped.
-    with team.laptop.spawn_skiff(*team.arguments("RUN sleep 7654 & sleep 1; echo started; yes", "--timeout=10")) as process:
+    with team.laptop.spawn_skiff(
+        *team.arguments("RUN sleep 7654 & sleep 1; echo started; yes", "--timeout=10")
+    ) as process:
         assert any(line.strip() == "started" for line in process.stdout)
         wait_until("its step has ended", lambda: "'7654'" not in str(site.cluster["a1"].processes()))
         assert "took over 10 s" in process.stdout.read()[-1000:]
