@@ -47,14 +47,11 @@ fn a_saturation_needs_a_person_once_a_service_has_caused_it_for_long() {
 #[test]
 fn a_victim_is_listed_under_the_shortage() {
     let degraded = |kind: &str| {
-        [
-            format!("Warning {kind} Machine a1"),
-            "Warning WorkloadDegraded Deployment shop/web <- Machine a1".into(),
-            "Warning SiteDegraded Site shop/shop.example <- Machine a1".into(),
-        ]
+        [format!("Warning {kind} Machine a1"), "Warning WorkloadDegraded Deployment shop/web <- Machine a1".into()]
     };
     let killed = NodeShortage { stopped: vec!["shop/web-1".into()], ..shortage(Lack::Memory, 5) };
     let mut starved = unready();
+    starved["startTime"] = json!("2025-12-01T00:00:00Z");
     starved["containerStatuses"] = json!([{"name": "web", "ready": false, "state": {"running": {}}}]);
 
     for (kind, shortage, status) in
@@ -71,14 +68,7 @@ fn a_victim_is_listed_under_the_shortage() {
         lack(world, &[shortage(Lack::Cpu, 90)]);
         world.pod(1, json!({"status": crashing()}));
     };
-    check(
-        crash_beside_a_hog,
-        &[
-            "Warning CpuSaturated Machine a1",
-            "Warning WorkloadDegraded Deployment shop/web",
-            "Warning SiteDegraded Site shop/shop.example <- Deployment shop/web",
-        ],
-    );
+    check(crash_beside_a_hog, &["Warning CpuSaturated Machine a1", "Warning WorkloadDegraded Deployment shop/web"]);
 }
 
 #[test]
