@@ -66,7 +66,7 @@ mod tests {
         let error = async || query(dir.path(), &request).await.error.unwrap();
         assert!(error().await.contains("is not running"));
 
-        let listener = protocol::listen(dir.path()).unwrap();
+        let mut listener = protocol::Listener::bind(dir.path()).unwrap();
         let (closed, ()) = tokio::join!(error(), async { drop(listener.accept().await) });
         assert!(closed.contains("older version"), "{closed}");
 

@@ -294,7 +294,7 @@ impl Inner {
 
 /// Whether an earlier agent with this directory has left a process, which no reboot does.
 pub(super) async fn is_running(dir: &std::path::Path) -> bool {
-    protocol::connect(dir).await.is_ok()
+    protocol::is_listening(dir).await
 }
 
 /// Identifies this binary, also among builds of one commit, and the environment variables that the process reads.

@@ -1,7 +1,7 @@
 //! Lifecycle of the data plane process (cluster DNS and the ingress proxy): socket takeover from the old process,
 //! serving, handover and draining.
 
-use super::protocol::{self, Config, Update};
+use super::protocol::{self, Config, Listener, Update};
 use super::services::Services;
 use super::state::DataPlaneState;
 use anyhow::Context as _;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::task::JoinSet;
@@ -123,7 +123,7 @@ async fn run(
         None => drop((updates, first_update)),
     }
 
-    let listener = protocol::listen(&dir).context("listening on dataplane.sock")?;
+    let listener = Listener::bind(&dir).context("listening on dataplane.sock")?;
     drop(lock);
 
     let status = services.status(config_json.clone());
@@ -169,24 +169,18 @@ fn spawn_connection<E: std::fmt::Display>(
 }
 
 /// Serves until this process must exit, and returns the drain timeout.
-async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: UnixStream) -> io::Result<Duration> {
+async fn serve(dir: &Path, shared: &Arc<Shared>, mut listener: Listener, agent: UnixStream) -> io::Result<Duration> {
     let mut terminate = signal(SignalKind::terminate())?;
     let lock_watch =
         watch_lock(dir).inspect_err(|error| tracing::debug!("cannot watch the agent's lock: {error}")).ok();
 
     let taken_at = Arc::new(parking_lot::Mutex::new(std::time::Instant::now()));
-    let mut greetings = JoinSet::new();
     let mut agents = JoinSet::new();
     agents.spawn(serve_agent(agent, shared.clone()));
 
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(greetings.spawn(async { (protocol::read_tag(&stream).await, stream) })),
-                // File descriptor exhaustion is temporary.
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            },
-            Some(Ok((Ok(greeting), stream))) = greetings.join_next() => match greeting {
+            (greeting, stream) = listener.accept() => match greeting {
                 (protocol::AGENT, stderr) => {
                     agents.shutdown().await;
                     let _ = stderr.map(nix::unistd::dup2_stderr);

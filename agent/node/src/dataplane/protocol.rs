@@ -6,6 +6,7 @@
 //!   debug:      DEBUG ─►  DebugRequest as JSON ─►  ◄─ ProcessReport as JSON
 //!   sites:      SITES ─►  the kind of reading ─►  ◄─ SiteCounts as JSON
 //!   server:     QUIESCE ─►  the virtual IP ─►  ◄─ END
+//!   probe:      END ─►
 //! ```
 //!
 //! The two sides may run different versions of Skiff, so messages may only gain fields.
@@ -22,8 +23,10 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 use std::path::Path;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
 
 /// `argv[0]` of the process; `argv[1]` is the agent's directory.
 pub const PROGRAM: &str = "skiff-dataplane";
@@ -153,11 +156,48 @@ pub async fn connect(dir: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(address(&dir)).await
 }
 
-/// Binds the control socket of `dir`, replacing any existing one.
-pub fn listen(dir: &Path) -> io::Result<UnixListener> {
-    let dir = File::open(dir)?;
-    let _ = std::fs::remove_file(address(&dir));
-    UnixListener::bind(address(&dir))
+/// Whether a process listens on the control socket of `dir`.
+pub async fn is_listening(dir: &Path) -> bool {
+    // COMPAT(0.5): after a connection that closes without a tag, those processes may overlook the next one.
+    let probe = async { connect(dir).await?.write_u8(END).await };
+    probe.await.is_ok()
+}
+
+/// The first byte of a connection, which names the peer, and the descriptor that is attached to it.
+pub type Greeting = (u8, Option<OwnedFd>);
+
+/// The listening control socket.
+pub struct Listener {
+    socket: UnixListener,
+    greetings: JoinSet<io::Result<(Greeting, UnixStream)>>,
+}
+
+impl Listener {
+    /// Binds the control socket of `dir`, replacing any existing one.
+    pub fn bind(dir: &Path) -> io::Result<Listener> {
+        let dir = File::open(dir)?;
+        let _ = std::fs::remove_file(address(&dir));
+        Ok(Listener { socket: UnixListener::bind(address(&dir))?, greetings: JoinSet::new() })
+    }
+
+    /// Returns the next connection that has sent its greeting. Cancelling it loses no connection.
+    pub async fn accept(&mut self) -> (Greeting, UnixStream) {
+        loop {
+            tokio::select! {
+                accepted = self.socket.accept() => match accepted {
+                    Ok((stream, _)) => drop(self.greetings.spawn(async { Ok((read_tag(&stream).await?, stream)) })),
+                    // File descriptor exhaustion is temporary.
+                    Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                },
+                // A pattern that matched only a success would disable this branch after a failure, until the next
+                // connection arrives.
+                Some(joined) = self.greetings.join_next() => match joined.map_err(io::Error::from).flatten() {
+                    Ok(greeted) => return greeted,
+                    Err(error) => tracing::debug!("a control connection has closed without a greeting: {error}"),
+                },
+            }
+        }
+    }
 }
 
 pub async fn write(stream: &mut UnixStream, message: &impl prost::Message) -> io::Result<()> {
@@ -184,7 +224,7 @@ pub async fn write_tag_with(stream: &UnixStream, tag: u8, descriptor: BorrowedFd
 }
 
 /// Receives one byte, and the descriptor that is attached to it.
-pub async fn read_tag(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
+pub async fn read_tag(stream: &UnixStream) -> io::Result<Greeting> {
     let receive = || {
         let mut tag = [0];
         let mut control = nix::cmsg_space!(RawFd);
@@ -207,6 +247,23 @@ pub async fn read_tag(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> 
 mod tests {
     use super::*;
     use skiff_json::{Value, json};
+
+    #[tokio::test]
+    async fn a_connection_without_a_greeting_does_not_hide_the_next() {
+        let dir = skiff_test_support::temp_dir("greetings");
+        assert!(!is_listening(dir.path()).await);
+        let mut listener = Listener::bind(dir.path()).unwrap();
+
+        for _ in 0..20 {
+            drop(connect(dir.path()).await.unwrap());
+            connect(dir.path()).await.unwrap().write_u8(AGENT).await.unwrap();
+            let accepted = tokio::time::timeout(Duration::from_secs(60), listener.accept()).await.unwrap();
+            assert_eq!(accepted.0.0, AGENT);
+        }
+
+        assert!(is_listening(dir.path()).await);
+        assert_eq!(listener.accept().await.0.0, END);
+    }
 
     #[test]
     fn only_secrets_with_a_certificate_leave_the_agent() {
