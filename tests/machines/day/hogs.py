@@ -5,6 +5,7 @@ The first alert must name it. While it runs, the owner deploys, and a service fa
 
 import json
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 from day import events
 from day.day import Day, Event
@@ -13,6 +14,8 @@ from harness import hogs
 from harness.bench import BINARY, IMAGE, is_ready, wait_until, workload
 
 _PATIENCE_SECONDS = 400
+# A server whose disk is full stores no images and no complete backup.
+_OF_A_FULL_DISK = ("NotBackedUp", "BackupFailing", "ImagesMissing")
 
 
 @dataclass(frozen=True)
@@ -23,6 +26,8 @@ class Hog:
     script: str
     # The kinds of problems that the server may have.
     problems: tuple[str, ...]
+    # Those that may follow, but must not come first.
+    consequences: tuple[str, ...] = ()
 
 
 HOGS = [
@@ -32,8 +37,8 @@ HOGS = [
     Hog("busy-threads", "s2", hogs.BUSY_THREADS, ("CpuSaturated",)),
     Hog("log-flood", "s1", hogs.LOG_FLOOD, ("CpuSaturated", "DiskBusy")),
     Hog("write-flood", "s3", hogs.WRITE_FLOOD, ("DiskBusy", "CpuSaturated")),
-    Hog("growing-layer", "s2", hogs.fill_disk("/tmp", 100), ("DiskFull", "DiskFilling")),
-    Hog("growing-volume", "s3", hogs.fill_disk("/data", 100), ("DiskFull", "DiskFilling")),
+    Hog("growing-layer", "s2", hogs.fill_disk("/tmp", 100), ("DiskFull", "DiskFilling"), _OF_A_FULL_DISK),
+    Hog("growing-volume", "s3", hogs.fill_disk("/data", 100), ("DiskFull", "DiskFilling"), _OF_A_FULL_DISK),
 ]
 
 
@@ -101,14 +106,17 @@ def _remove_canary(day: Day) -> None:
     wait_until(f"{SPARE} is back, and the canary is gone", has_settled, _PATIENCE_SECONDS, pause=1)
 
 
-def _expect_alert(day: Day, hog: Hog, earlier_alerts: int) -> None:
-    def first_alert() -> dict | None:
-        messages = day.production.receiver.messages()[earlier_alerts:]
-        firing = (message for message in messages if message["status"] == "firing")
-        # The alert about the spare's last power cut may be late.
-        return next((message for message in firing if message["problems"][0]["subject"]["name"] != SPARE), None)
+def _expect_alert(day: Day, hog: Hog, earlier_alerts: int, began: datetime) -> None:
+    def is_late(problem: dict) -> bool:
+        """It belongs to the previous hog, or to the spare's last power cut."""
+        return problem["kind"] not in hog.problems and datetime.fromisoformat(problem["since"]) < began
 
-    cause = wait_until("an alert arrives", first_alert, _PATIENCE_SECONDS, pause=1)["problems"][0]
+    def first_cause() -> dict | None:
+        messages = day.production.receiver.messages()[earlier_alerts:]
+        causes = (message["problems"][0] for message in messages if message["status"] == "firing")
+        return next((cause for cause in causes if not is_late(cause)), None)
+
+    cause = wait_until("an alert arrives", first_cause, _PATIENCE_SECONDS, pause=1)
     assert cause["kind"] in hog.problems and f" {hog.name}/" in cause["evidence"][0], f"the first alert is {cause}"
 
 
@@ -118,15 +126,17 @@ def event(hog: Hog) -> Event:
         try:
             _compose(day, hog, "up")
             earlier_alerts = len(day.production.receiver.messages())
+            began = datetime.now(UTC)
             _compose(day, hog, "exec", "-T", "hog", "touch", "/tmp/go")
 
-            _expect_alert(day, hog, earlier_alerts)
+            _expect_alert(day, hog, earlier_alerts, began)
             events.DEPLOY_NOTES.run(day)
             _fail_over(day, hog.server)
         finally:
             _compose(day, hog, "down", "--volumes")
             _remove_canary(day)
 
-    faults = frozenset({hog.name, "default", SPARE, *(f"{kind} {hog.server}" for kind in hog.problems)})
+    of_server = (f"{kind} {hog.server}" for kind in hog.problems + hog.consequences)
+    faults = frozenset({hog.name, "default", SPARE, *of_server})
     restarts = events.DEPLOY_NOTES.restarts | {f"{hog.name}/hog", f"{hog.name}/hog/crashes"}
     return Event(f"{hog.name} on {hog.server}", run, restarts, faults=faults)
