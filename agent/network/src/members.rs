@@ -18,7 +18,7 @@ use crate::rules::ServiceState;
 use crate::values::Values;
 use crate::{layout, peers, pods};
 use anyhow::Result;
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Table, Verdict};
 use skiff_netlink::{Cidr, octets};
 use skiff_types::cidr::is_public;
 use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
@@ -26,6 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub const TABLE: &str = "skiff-members";
+/// The set of the sources whose connections to pods or cluster IPs were dropped, and how long it keeps one.
+const OUTSIDERS: &str = "outsiders";
+const OUTSIDER_SECONDS: u32 = 600;
 const FAMILIES: [Family; 2] = [Family::Ipv4, Family::Ipv6];
 
 /// A node's part in replicated storage.
@@ -142,6 +145,24 @@ impl MemberFilter {
         }
         self.state = State::Written(contents);
         Ok(())
+    }
+
+    /// The sources whose connections to pods or cluster IPs the table has recently dropped.
+    pub fn outsiders(&mut self, config: &Config) -> Result<Vec<IpAddr>> {
+        let (Some(nft), State::Written(contents)) = (&mut self.nft, &self.state) else { return Ok(Vec::new()) };
+
+        let mut sources = Vec::new();
+        for ranges in &config.ranges {
+            let set = nft.set(&Table::new(Family::of(ranges.pods.base()), TABLE), OUTSIDERS)?;
+            sources.extend(set.elements.into_iter().filter_map(|element| match <[u8; 4]>::try_from(element.key) {
+                Ok(octets) => Some(IpAddr::from(octets)),
+                Err(key) => <[u8; 16]>::try_from(key).ok().map(IpAddr::from),
+            }));
+        }
+
+        // A pod of a node that this one does not know yet is no outsider.
+        sources.retain(|ip| !contents.closed.iter().any(|range| range.contains(*ip)));
+        Ok(sources)
     }
 
     /// Removes the table for good.
@@ -298,6 +319,11 @@ fn close_routes(batch: &mut Batch, config: &Config, contents: &Contents) {
             add_rule(batch, ROUTED, &[&from_member], Verdict::Accept);
         }
     }
+
+    // It has a rule of its own, because it does not match while the set is full.
+    let remember = Expr::Remember { set: OUTSIDERS.into(), from: REG_1, seconds: OUTSIDER_SECONDS };
+    batch.add_dynamic_set(OUTSIDERS);
+    batch.add_rule(ROUTED, &[Expr::Load(Load::Source, REG_1), remember]);
     add_rule(batch, ROUTED, &[], Verdict::Drop);
 }
 

@@ -140,6 +140,11 @@ impl Network {
         .await
     }
 
+    /// The machines whose connections to pods or cluster IPs this node has recently dropped.
+    pub async fn outsiders(&self) -> Result<Vec<IpAddr>> {
+        self.with(|inner| inner.members.outsiders(&inner.config)).await
+    }
+
     /// Sets the node's part in replicated storage, whose ports admit only nodes.
     pub async fn set_storage_role(&self, role: StorageRole) -> Result<()> {
         self.with(move |inner| {

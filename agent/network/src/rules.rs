@@ -336,12 +336,6 @@ pub fn translation(service: &Service, slices: &[Arc<EndpointSlice>]) -> Option<T
 }
 
 fn loopback_ips(service: &Service, key: &PortKey) -> Vec<IpAddr> {
-    // A load balancer without an address is waiting for a port that another Service has.
-    let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-    if is_balancer && balancer(service).next().is_none() {
-        return Vec::new();
-    }
-
     let granted = |entry: &str| {
         let (address, protocol) = entry.split_once('/')?;
         let address: SocketAddr = address.parse().ok()?;
@@ -350,7 +344,21 @@ fn loopback_ips(service: &Service, key: &PortKey) -> Vec<IpAddr> {
     };
     let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let conditions = conditions.filter(|condition| condition.type_ == LOOPBACK_CONDITION);
-    conditions.flat_map(|condition| condition.message.split(',')).filter_map(granted).collect()
+    let mut ips: Vec<_> = conditions.flat_map(|condition| condition.message.split(',')).filter_map(granted).collect();
+
+    // A load balancer may be waiting for a port that another Service has.
+    let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+    ips.retain(|_| !is_balancer || is_granted(service, key.protocol, key.port));
+    ips
+}
+
+/// Whether a load balancer's status gives it this port.
+pub fn is_granted(service: &Service, protocol: Protocol, number: u16) -> bool {
+    let Some(point) = balancer(service).next() else { return false };
+    let mut statuses = point.ports.iter().flatten();
+    let status = statuses
+        .find(|status| status.port == i32::from(number) && status.protocol.eq_ignore_ascii_case(protocol.as_str()));
+    status.map_or(point.ports.as_ref().is_none_or(Vec::is_empty), |status| status.error.is_none())
 }
 
 fn is_proxied(metadata: &ObjectMeta) -> bool {

@@ -10,6 +10,7 @@ use skiff_pods::{NodeCapacity, Pressure};
 use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::fencing::{FENCES, LEASES};
 use skiff_types::node_labels::is_restricted;
+use skiff_types::ports::SPLITS_PORTS;
 use skiff_types::quantity::{Format, Quantity};
 use skiff_types::taints::ADMITS_UNDER_PRESSURE;
 use skiff_types::ulimits::APPLIES_ULIMITS;
@@ -113,6 +114,10 @@ impl NodeState {
     }
 }
 
+fn runtime_version() -> String {
+    format!("skiff://{}", skiff_base::version::version())
+}
+
 fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
@@ -213,6 +218,7 @@ impl Machine {
         // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
         let annotations = json!({
             FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true",
+            SPLITS_PORTS: runtime_version(),
             ADMITS_UNDER_PRESSURE: self.admits_under_pressure.then_some("true"),
         });
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
@@ -251,7 +257,7 @@ impl Machine {
             "nodeInfo": {
                 "architecture": arch, "operatingSystem": "linux", "osImage": self.os, "kernelVersion": self.kernel,
                 "bootID": self.boot_id, "machineID": self.machine_id, "systemUUID": self.machine_id,
-                "containerRuntimeVersion": format!("skiff://{}", skiff_base::version::version()),
+                "containerRuntimeVersion": runtime_version(),
                 "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             },
             "daemonEndpoints": {"kubeletEndpoint": {"Port": state.kubelet_port}},

@@ -198,7 +198,10 @@ async fn maintain_firewall(agent: &'static Agent) -> TaskResult {
 
     let servers = move || agent.link.servers().iter().flat_map(|server| server.parse()).collect();
     let ports = move || [agent.ports().to_vec(), agent.storage.ports()].concat();
-    let on_effects = move |effects| agent.firewall.send_modify(|known| *known = effects);
+    let on_effects = move |effects: skiff_network::firewall::Effects| {
+        agent.dataplane.set_restrictions(effects.restrictions.clone());
+        agent.firewall.send_replace(effects);
+    };
     agent.network.start_firewall(may_accept, ports, servers, on_effects)?.follow(tasks::report).await
 }
 
@@ -236,6 +239,7 @@ fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value, histor
         diagnostics::route(agent, &dns)
             .merge(crate::kubelet::merged_logs::route(pods.merged_logs()))
             .merge(health::usage::route(agent, pods.usage_meter()))
+            .merge(health::host_sockets::route(agent))
             .merge(history.route()),
     )
 }

@@ -7,14 +7,14 @@ use crate::unsupported;
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
 use skiff_types::compose::FALL_BACK_TO_UNREADY;
+use skiff_types::ports::{IPV6_PORTS, IPV6_PORTS_MAX, NODE_PORTS, OF_SKIFF};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// A larger Service gets no node ports, because the cluster has few.
 const NODE_PORTS_MAX: usize = 20;
-const NODE_PORT_RANGE: RangeInclusive<u64> = 30000..=32767;
-/// The share of that range that such a Service may publish.
+/// The share of their range that such a Service may publish.
 const OWN_NODE_PORTS_MAX: usize = 256;
 /// Each port on the loopback costs every packet of a node two rules.
 const LOOPBACK_PORTS_MAX: usize = 128;
@@ -34,6 +34,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     let name = draft.service.name.clone();
     let mut places = BTreeMap::<Place, Value>::new();
     let mut seen = BTreeSet::new();
+    let mut with_ipv6 = BTreeSet::new();
 
     // A pod in the host's network has its ports there already.
     let has_own_network = draft.pod.get("hostNetwork").is_none();
@@ -66,7 +67,15 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         }
         draft.admit(context, allowed, address.is_some_and(|address| address.is_loopback()));
 
-        let new_ports = published.zip(target).filter(|pair| seen.insert((place, protocol.clone(), *pair)));
+        let skipped =
+            if place == Place::AllNodes { ports_of_skiff(context, &path, &published, &protocol) } else { Vec::new() };
+        let published_ports = published.clone().filter(|port| !skipped.contains(port));
+        if place == Place::AllNodes && address.is_none_or(|address| address.is_ipv6()) && protocol != "SCTP" {
+            with_ipv6.extend(published_ports.map(|port| (port, protocol.clone())));
+        }
+
+        let new_ports = published.zip(target).filter(|(port, _)| !skipped.contains(port));
+        let new_ports = new_ports.filter(|pair| seen.insert((place, protocol.clone(), *pair)));
 
         // A Service cannot have the address of a node.
         if let Some(node) = address.and_then(|address| context.settings.node_addresses.get(&address)) {
@@ -85,8 +94,29 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             append(ports, json!({"name": name, "protocol": protocol, "port": port, "targetPort": target}));
         }
     }
-    draft.service.objects.extend(places.into_iter().map(|(place, ports)| service(context, &name, &place, ports)));
+
+    for (place, ports) in places {
+        let mut service = service(context, &name, &place, ports);
+        if place == Place::AllNodes && !with_ipv6.is_empty() {
+            let entries = with_ipv6.iter().take(IPV6_PORTS_MAX).map(|(port, protocol)| format!("{port}/{protocol}"));
+            service["metadata"]["annotations"][IPV6_PORTS] = entries.collect::<Vec<_>>().join(",").into();
+        }
+        draft.service.objects.push(service);
+    }
     Ok(())
+}
+
+/// The ports that a range skips, each with a warning.
+fn ports_of_skiff(context: &mut Context<'_>, path: &str, range: &RangeInclusive<u16>, protocol: &str) -> Vec<u16> {
+    let mut skipped = Vec::new();
+    for (_, port, purpose) in OF_SKIFF.iter().filter(|(own, port, _)| *own == protocol && range.contains(port)) {
+        if range.len() > 1 {
+            let protocol = protocol.to_lowercase();
+            context.warn(format!("{path}: the range skips port {port}/{protocol}, which Skiff uses for {purpose}"));
+            skipped.push(*port);
+        }
+    }
+    skipped
 }
 
 /// Unlike [`crate::output::push`], it does not search the list, which a range makes thousands of ports long.
@@ -100,7 +130,8 @@ fn append(list: &mut Value, port: Value) {
 /// A port in the range of node ports is served only as its Service's node port. The API server sees to that for a
 /// Service that gets node ports anyway.
 fn request_own_node_ports(ports: &mut Value) {
-    let is_in_range = |entry: &&mut Value| entry["port"].as_u64().is_some_and(|port| NODE_PORT_RANGE.contains(&port));
+    let is_in_range =
+        |entry: &&mut Value| entry["port"].as_u64().is_some_and(|port| NODE_PORTS.contains(&(port as u16)));
     let entries: Vec<_> = ports.as_array_mut().into_iter().flatten().filter(is_in_range).collect();
 
     if entries.len() <= OWN_NODE_PORTS_MAX {

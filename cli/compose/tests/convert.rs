@@ -144,6 +144,8 @@ fn ports_and_networks_open_only_what_compose_opens() {
 
     assert_eq!(ports("web-ports"), ["tcp-22:22", "udp-53:63", "udp-54:64"]);
     assert_eq!(ports("web-node-ports"), ["tcp-9000:9000"]);
+    let annotations = &object(&conversion, "Service", "web-ports")["metadata"]["annotations"];
+    assert_eq!(annotations["skiff.dev/ipv6-ports"], "22/TCP,53/UDP,54/UDP");
 
     let back = json!([{"podSelector": {"matchLabels": {"network.compose.skiff.dev/back": "my-shop"}}}]);
     let database = &object(&conversion, "NetworkPolicy", "my-db")["spec"];

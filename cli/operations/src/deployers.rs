@@ -6,7 +6,9 @@
 use anyhow::{Context as _, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
-use skiff_api::admission::deployer::{ENFORCE_LABEL, GROUP, NAMESPACE, ROLE, excess_of_pod, excess_of_secret};
+use skiff_api::admission::deployer::{
+    ENFORCE_LABEL, GROUP, NAMESPACE, ROLE, excess_of_pod, excess_of_secret, excess_priority,
+};
 use skiff_client::kinds::{ClusterRole, Namespace, Role, RoleBinding, Secret, ServiceAccount};
 use skiff_client::{Api, Collection, Error, Patch, ResultExt as _, Selector};
 use skiff_json::{Value, json};
@@ -61,11 +63,15 @@ pub async fn ensure_confinable(api: &Api) -> anyhow::Result<()> {
         "the servers run an earlier release, which cannot confine a credential; run `skiff upgrade`"
     );
 
+    let classes = api.dynamic("scheduling.k8s.io/v1", "priorityclasses", "").list(&Selector::ALL).await?;
+    let classes = Vec::from_iter(&classes);
+
     // Whoever writes a pod's ConfigMaps, volumes or image has the rights of that pod.
     let mut problems = Vec::new();
     for (version, resource, pointer) in POD_OWNERS {
         for object in api.dynamic(version, resource, namespace).list(&Selector::ALL).await? {
-            let excess = object.pointer(pointer).and_then(excess_of_pod);
+            let excess =
+                object.pointer(pointer).and_then(|pod| excess_of_pod(pod).or_else(|| excess_priority(pod, &classes)));
             problems.extend(excess.map(|excess| format!("{resource}/{} {excess}", meta::name(&object))));
         }
     }

@@ -29,6 +29,8 @@ fn family(kind: Kind) -> &'static str {
         Kind::ImagesMissing => "images",
         Kind::HostFault | Kind::IngressPortTaken | Kind::FirewallBypassed => "host",
         Kind::PortUnreachable => "ports",
+        Kind::OutsiderDropped => "outsiders",
+        Kind::BeyondCredential => "credential",
         Kind::Unencrypted => "encryption",
         Kind::ClockSkew => "clock",
         Kind::SettingsDiffer => "settings",

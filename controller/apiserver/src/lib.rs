@@ -60,7 +60,9 @@ pub use config::jwt::TokenSigner;
 pub use config::limits::ApiLimits;
 pub use config::service_cidr::ServiceCidr;
 pub use config::verb_labels::VerbLabels;
-pub use config::{CertificateCheck, Config, ExtraMetrics, HeartbeatSource, SkiffPaths, UsageSource};
+pub use config::{
+    CertificateCheck, Config, ExtraMetrics, HeartbeatSource, PortCheck, SkiffPaths, TakenPort, UsageSource,
+};
 pub use handlers::endpoints::version;
 pub use handlers::watch::WatchStream;
 pub use protocol::connection_limiter::PeerSource;

@@ -6,8 +6,10 @@ use crate::observations::Observations;
 use crate::workloads::Group;
 use k8s_openapi::api::core::v1::ContainerPort;
 use skiff_health::{Subject, SubjectKind};
+use skiff_reconcile::ports::PortTable;
 use skiff_reconcile::sites::{Clients, Obstacle, Site, has_address, node_address, with_port};
 use skiff_view::Pod;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -44,6 +46,7 @@ pub(crate) fn sites<'r, 'o>(
     budget: &mut Budget<'_>,
 ) -> Vec<HostSite<'r, 'o>> {
     let mut sites = Vec::new();
+    let table = LazyCell::new(|| PortTable::established(&seen.view));
 
     for group in groups {
         let spec = group.template.and_then(|template| template.spec.as_ref());
@@ -65,11 +68,22 @@ pub(crate) fn sites<'r, 'o>(
         for (port, targets) in targets {
             if budget.admit(&group.subject.namespace, targets.len(), targets.len()) {
                 let endpoints = targets.into_iter().map(|(pod, target)| endpoint(pod, port, target, checks));
-                sites.push(site(seen, group, port, endpoints.collect()));
+                let mut site = site(seen, group, port, endpoints.collect());
+                site.spec.obstacle = site.spec.obstacle.or_else(|| taken_by_service(&table, group, port));
+                sites.push(site);
             }
         }
     }
     sites
+}
+
+/// A Service of the same namespace usually leads to the same pods.
+fn taken_by_service(table: &PortTable<'_>, group: &Group<'_>, port: HostPort<'_>) -> Option<Obstacle> {
+    let namespace = group.subject.namespace.as_str();
+    let conflict = table.service_at((port.protocol.into(), port.number.into()))?;
+
+    let is_taken = conflict.holder.namespace() != Some(namespace) && !port.ip.is_some_and(|ip| ip.is_loopback());
+    is_taken.then(|| Obstacle::of_port(&conflict, namespace, ", which gets its connections"))
 }
 
 fn site<'r, 'o>(

@@ -13,6 +13,7 @@ mod causes;
 mod certificates;
 mod clear_text;
 mod clocks;
+mod credentials;
 mod cut_off;
 mod deploys;
 mod disks;
@@ -69,6 +70,7 @@ pub fn evaluate(seen: &Observations, tenants: &TenantHealth, memory: &Memory) ->
 
     evaluate_machines(seen, &mut report, &mut findings);
     certificates::of_cluster(seen, &mut findings);
+    credentials::evaluate(seen, &mut findings);
 
     tenants.add_to(&mut report, &mut findings);
     if seen.are_tenants_outdated {

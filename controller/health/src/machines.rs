@@ -178,6 +178,15 @@ fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Probl
     }
 
     problems.extend(report.and_then(|report| firewall_problem(name, &report.bypassed_denials, seen.now)));
+
+    // Anyone on the node's network can cause it, so it sends no alert.
+    if let Some(report) = report.filter(|report| !report.outsiders.is_empty()) {
+        let sources: Vec<_> = report.outsiders.iter().map(ToString::to_string).collect();
+        let sources = names(sources.iter().map(String::as_str));
+        let summary = format!("node {name} has dropped connections from {sources} to pod addresses or cluster IPs");
+        let next_step = "if they should reach those, start every node with --pod-network-from, or publish the ports";
+        problems.push(new(Kind::OutsiderDropped, Severity::Notice, seen.now, summary, next_step));
+    }
     problems
 }
 

@@ -32,6 +32,7 @@ pub struct Observations {
     /// The results of the probes that earlier evaluations have planned.
     pub probes: Arc<Records>,
     pub prospects: Arc<Prospects>,
+    pub credential_excesses: Arc<[CredentialExcess]>,
     /// `None` if it could not be read.
     pub backups: Option<ClusterStatus>,
     /// The validity of the certificate in each Secret of a site, or `None` if it has none. Unread Secrets are absent.
@@ -40,6 +41,14 @@ pub struct Observations {
     /// The server has no recent evaluation of workloads and sites.
     pub are_tenants_outdated: bool,
     pub planned: Planned,
+}
+
+/// A stored object that the credentials of its namespace could not create.
+#[derive(Debug)]
+pub struct CredentialExcess {
+    pub namespace: String,
+    /// A sentence whose subject is the object.
+    pub description: String,
 }
 
 /// The evaluating server's place in the cluster.

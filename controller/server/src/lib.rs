@@ -39,6 +39,7 @@ mod admin;
 mod alerts;
 pub mod backup;
 mod builds;
+mod claims;
 mod config;
 mod credentials;
 mod dns;

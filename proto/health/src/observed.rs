@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_base::redact::redact;
 use skiff_base::reports::{TaskState, TaskStatus};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// How often machines measure, and servers evaluate.
@@ -41,6 +41,8 @@ pub struct NodeHealth {
     /// Faults of the host or the agent, each with its next step.
     pub faults: Vec<String>,
     pub bypassed_denials: Vec<BypassedDenial>,
+    /// The machines outside the cluster whose connections to pods or cluster IPs the node has recently dropped.
+    pub outsiders: Vec<IpAddr>,
     /// The Ingress ports that the host's firewall closes to every other machine.
     pub blocked_ports: Vec<u16>,
     /// Those that it opens only to some, such as a CDN's.

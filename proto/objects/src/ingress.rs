@@ -31,6 +31,16 @@ pub const POOL: &str = "skiff.dev/pool";
 /// Condition of such a Service. While true, its message is the name of the announcing node.
 pub const ANNOUNCED: &str = "Announced";
 
+/// The part of a limited pool, such as that of addresses, that one namespace may have.
+pub fn pool_share(pool_size: usize) -> usize {
+    (pool_size * 3 / 4).max(1)
+}
+
+/// The name of the Service in `kube-system` that reserves a pool address for a Gateway.
+pub fn reservation_name(gateway_uid: &str, is_ipv6: bool) -> String {
+    format!("gateway-{gateway_uid}-{}", if is_ipv6 { "ipv6" } else { "ipv4" })
+}
+
 /// Whether a Service gets addresses from the pool.
 pub fn is_pooled(service: &Service) -> bool {
     let spec = service.spec.as_ref();

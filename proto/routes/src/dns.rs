@@ -66,6 +66,9 @@ pub struct Status {
     pub failure: Option<Failure>,
     /// The machines that were withdrawn for maintenance, each with the time at which no cache has it any longer.
     pub withdrawn: BTreeMap<String, Timestamp>,
+    /// Whether a site has the API's name. Its record then lists only the servers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub api_name_is_site: bool,
 }
 
 /// One name, as the provider last listed it.

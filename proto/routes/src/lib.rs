@@ -21,6 +21,7 @@ pub mod backup;
 pub mod builds;
 pub mod ca;
 pub mod checkup;
+pub mod claims;
 pub mod debug;
 pub mod dns;
 pub mod encryption;

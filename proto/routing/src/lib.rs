@@ -31,6 +31,7 @@ pub use socket::Socket;
 pub use tls::{AltName, Authorities, BackendTls};
 
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -68,6 +69,22 @@ impl Part {
         match self {
             Part::Listeners(listeners) | Part::DedicatedListeners { listeners, .. } => listeners,
             _ => &[],
+        }
+    }
+
+    /// Leaves out the listeners on addresses that are `elsewhere`, and the attachments to them.
+    pub fn without(&self, is_elsewhere: impl Fn(&[IpAddr]) -> bool) -> Cow<'_, Part> {
+        match self {
+            Part::Listeners(listeners) if listeners.iter().any(|listener| is_elsewhere(&listener.addresses)) => {
+                let remaining = listeners.iter().filter(|listener| !is_elsewhere(&listener.addresses));
+                Cow::Owned(Part::Listeners(remaining.cloned().collect()))
+            }
+            Part::Route(route) if route.attachments.iter().any(|to| is_elsewhere(&to.addresses)) => {
+                let mut route = route.clone();
+                route.attachments.retain(|to| !is_elsewhere(&to.addresses));
+                Cow::Owned(Part::Route(route))
+            }
+            _ => Cow::Borrowed(self),
         }
     }
 
@@ -169,6 +186,9 @@ pub struct Attachment {
     #[serde(default)]
     pub is_udp: bool,
     pub listener_host: String,
+    /// The listener's addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<IpAddr>,
     pub hosts: Vec<String>,
     /// Unix time at which an edit added each host that is newer than the route.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

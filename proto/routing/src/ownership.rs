@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// `NAME=UNIX_SECONDS,...` for each claim that is younger than its object. Only the stored object has it.
 pub const CLAIMED_AT: &str = "ingress.skiff.dev/claimed-at";
-/// On an Ingress: the namespaces, separated by commas, whose Ingresses may use its hosts. `*` means all.
+/// On an Ingress or a Gateway: the namespaces, separated by commas, that may use its hosts. `*` means all.
 pub const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";
 
 /// The time of each of an object's claims, in Unix seconds.
@@ -55,7 +55,8 @@ pub struct HostClaim<'a> {
     /// Empty means any host. That claim covers no named host.
     pub host: &'a str,
     pub namespace: &'a str,
-    /// A Gateway's wildcard matches any number of labels, an Ingress's exactly one. Only Ingresses share hosts.
+    /// A Gateway's wildcard matches any number of labels, an Ingress's exactly one. A Gateway that is a
+    /// guest gets neither certificates nor DNS records.
     pub is_gateway: bool,
     /// The value of [`SHARE_WITH`].
     pub share_with: &'a str,
@@ -67,6 +68,13 @@ struct Owner<'a> {
     tenant: &'a str,
     is_gateway: bool,
     share_with: Vec<&'a str>,
+}
+
+impl Owner<'_> {
+    fn shares_with(&self, namespace: &str) -> bool {
+        let mut guests = self.share_with.iter().flat_map(|list| list.split(',')).map(str::trim);
+        guests.any(|guest| guest == "*" || guest == namespace)
+    }
 }
 
 /// The owners of hosts, built from claims in the order of their age.
@@ -81,10 +89,7 @@ impl<'a> Owners<'a> {
     /// Returns the namespace that owns the host.
     pub fn claim(&mut self, claim: HostClaim<'a>) -> Result<&'a str, &'a str> {
         let HostClaim { host, namespace, is_gateway, share_with } = claim;
-        let is_guest = |owner: &Owner<'_>| {
-            let mut guests = owner.share_with.iter().flat_map(|list| list.split(',')).map(str::trim);
-            !is_gateway && guests.any(|guest| guest == "*" || guest == namespace)
-        };
+        let is_guest = |owner: &Owner<'_>| !is_gateway && owner.shares_with(namespace);
         let tenant = match self.find(host) {
             None => namespace,
             Some(owner) if owner.namespace == namespace || is_guest(owner) => owner.tenant,
@@ -102,6 +107,13 @@ impl<'a> Owners<'a> {
     /// The namespace that owns a host, by name or by a wildcard.
     pub fn owner(&self, host: &str) -> Option<&'a str> {
         self.find(host).map(|owner| owner.namespace)
+    }
+
+    /// The owner of a named host, unless it is one of `namespaces` or shares the host with one.
+    pub fn rival(&self, host: &str, namespaces: &[&str]) -> Option<&'a str> {
+        let owner = self.find(host).filter(|_| !host.is_empty())?;
+        let is_admitted = namespaces.iter().any(|name| owner.namespace == *name || owner.shares_with(name));
+        (!is_admitted).then_some(owner.namespace)
     }
 
     fn find(&self, host: &str) -> Option<&Owner<'a>> {

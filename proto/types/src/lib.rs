@@ -26,6 +26,7 @@ pub mod original;
 pub mod planted;
 pub mod plural;
 pub mod pod_moves;
+pub mod ports;
 pub mod quantity;
 pub mod read;
 pub mod replicated;

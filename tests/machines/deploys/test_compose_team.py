@@ -88,6 +88,11 @@ def check_reach(cluster, project):
     cluster.kubectl("annotate", "namespace", "shop", "skiff.dev/allowed-external-ips=198.51.100.0/24")
     assert denial(published_on("198.51.100.7")) == ""
 
+    # Such an object from before the rule is a problem.
+    cluster.kubectl("-n", "shop", "create", "-f", "-", input=json.dumps(published_on("203.0.113.7")))
+    wait_until("it is reported", lambda: "services/outside publishes a port" in str(cluster.get("/skiff/health")))
+    cluster.kubectl("-n", "shop", "delete", "service", "outside")
+
 
 @contextlib.contextmanager
 def open_streams(cluster, project):

@@ -89,6 +89,9 @@ def test_a_tenant_gets_records_and_certificates_only_for_its_hosts(bench: Bench,
     for host in (SHOP, f"ann.{SHOP}", f"www.{ZONE}"):
         assert s1.run("curl", "-fsSL", "--cacert", pebble.root(), f"https://{host}").stdout == "shop\n"
     assert not bind.lookup(f"_acme-challenge.{SHOP}", "TXT")
+    for name, is_site in ((SHOP, True), (API, False)):
+        warnings = s1.skiff("dns", "enable", *bind.flags, "--ttl=1", f"--api-name={name}").stderr
+        assert ("is the host of a site" in warnings) == is_site
 
     hosts = {"mail": f"mail.{ZONE}", "old": f"old.{ZONE}", "all": f"*.{ZONE}", "office": f"*.office.{ZONE}"}
     hosts |= {"taken": f"bob.{SHOP}", "outside": "a.other.test"}

@@ -255,6 +255,7 @@ def test_direct_routes_admit_a_node_with_several_addresses_and_listed_sources(be
     a1 = cluster["a1"]
     assert "using VXLAN" not in a1.log()
     assert_routes_are_closed(cluster)
+    wait_until("the status names the flag", lambda: "--pod-network-from" in str(cluster.get("/skiff/health")))
 
     a1.stop()
     a1.start(*a1.arguments, f"--pod-network-from={SUBNET}.0/30")

@@ -9,7 +9,7 @@ use crate::listener::leaving::Departure;
 use crate::listener::limiter::{Crowding, Place};
 use crate::listener::limits::ClientLimits;
 use crate::listener::proxy_protocol::{self, TrustedProxies};
-use crate::listener::sockets::Sockets;
+use crate::listener::sockets::{Families, Sockets};
 use crate::listener::udp::UdpPort;
 use crate::request::forwarded;
 use crate::request::headers::HeaderOptions;
@@ -52,6 +52,8 @@ pub struct ListenerStatus {
     pub errors: Vec<String>,
     pub gateways: Report,
     pub gateway_errors: Vec<String>,
+    /// Errors for published ports that should accept IPv6.
+    pub relay_errors: Vec<String>,
 }
 
 /// The ingress proxy. It stops when dropped.
@@ -164,11 +166,19 @@ enum PortUser {
     Ingresses,
     Gateways,
     DedicatedGateways,
+    Relay,
+}
+
+impl PortUser {
+    fn families(self) -> Families {
+        if self == PortUser::Relay { Families::OnlyIpv6 } else { Families::Both }
+    }
 }
 
 struct OpenPort {
     /// Differs from the requested port if that is 0.
     bound: u16,
+    families: Families,
     task: Tasks,
     /// For UDP: closes when the last response has been relayed.
     drained: Option<oneshot::Receiver<()>>,
@@ -190,7 +200,8 @@ async fn run_listeners(
     while !*draining.borrow() {
         let current_table = table.borrow_and_update().clone();
         let status = reconcile_ports(&shared_state, &default_ports, &current_table, &mut open_ports).await;
-        let should_retry = !status.errors.is_empty() || !status.gateway_errors.is_empty();
+        let should_retry =
+            [&status.errors, &status.gateway_errors, &status.relay_errors].iter().any(|all| !all.is_empty());
         status_tx.send_if_modified(|published| {
             let is_changed = *published != status;
             *published = status.clone();
@@ -242,15 +253,31 @@ async fn reconcile_ports(
     desired.extend(gateway_ports.iter().map(|entry| (*entry, PortUser::Gateways)));
     desired.extend(dedicated.map(|entry| (entry, PortUser::DedicatedGateways)));
 
-    let obsolete: Vec<_> =
-        open_ports.extract_if(.., |open, _| desired.iter().all(|(entry, _)| entry != open)).collect();
+    for socket in table.routes.relayed_ports() {
+        let transport = if socket.is_udp { Transport::Datagram } else { Transport::Opaque };
+        if ingress_ports.iter().all(|entry| entry.transport.socket(entry.port) != *socket) {
+            desired.push((ListenPort { port: socket.port, transport, has_ingresses: false }, PortUser::Relay));
+        }
+    }
+
+    let is_obsolete = |open: &ListenPort, port: &mut OpenPort| {
+        desired.iter().all(|(entry, user)| entry != open || user.families() != port.families)
+    };
+    let obsolete: Vec<_> = open_ports.extract_if(.., is_obsolete).collect();
     for (_, port) in obsolete {
         // Wait for the close, because the port may be rebound immediately for another protocol.
         port.task.shutdown().await;
     }
 
     for (entry, user) in desired {
-        match (ensure_open(shared_state, entry, open_ports).await, user) {
+        match (ensure_open(shared_state, entry, user.families(), open_ports).await, user) {
+            (Ok(_), PortUser::Relay) => {}
+            (Err(error), PortUser::Relay) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => {}
+            (Err(error), PortUser::Relay) => {
+                status
+                    .relay_errors
+                    .push(format!("port {} accepts no IPv6: {error}", entry.transport.socket(entry.port)));
+            }
             (Ok(bound), PortUser::Ingresses) => status.ports.push(bound),
             (Ok(bound), PortUser::Gateways) => status.gateways.ports.push(entry.transport.socket(bound)),
             (Ok(bound), PortUser::DedicatedGateways) => {
@@ -272,14 +299,19 @@ async fn reconcile_ports(
     status
 }
 
-async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open_ports: &mut OpenPorts) -> io::Result<u16> {
+async fn ensure_open(
+    shared_state: &Arc<Shared>,
+    entry: ListenPort,
+    families: Families,
+    open_ports: &mut OpenPorts,
+) -> io::Result<u16> {
     if let Some(port) = open_ports.get(&entry) {
         return Ok(port.bound);
     }
 
     let task = Tasks::new(()).about(entry.transport.socket(entry.port).to_string());
     if entry.transport == Transport::Datagram {
-        let (port, bound_port) = UdpPort::open(&shared_state.sockets, entry.port)?;
+        let (port, bound_port) = UdpPort::open(&shared_state.sockets, families, entry.port)?;
         let shared_state = shared_state.clone();
         let draining = shared_state.proxy.draining.subscribe();
         let (serving, drained) = oneshot::channel();
@@ -288,11 +320,11 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open_ports: 
             drop(serving);
             Ok(())
         });
-        open_ports.insert(entry, OpenPort { bound: bound_port, task, drained: Some(drained) });
+        open_ports.insert(entry, OpenPort { bound: bound_port, families, task, drained: Some(drained) });
         return Ok(bound_port);
     }
 
-    let (listener, registration) = shared_state.sockets.listen(entry.port)?;
+    let (listener, registration) = shared_state.sockets.listen_for(families, entry.port)?;
     let bound_port = listener.local_addr()?.port();
     let proxy = shared_state.proxy.clone();
 
@@ -311,7 +343,7 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open_ports: 
         let _registration = &registration;
         accept_loop(shared, listener.clone(), handler.clone())
     });
-    open_ports.insert(entry, OpenPort { bound: bound_port, task, drained: None });
+    open_ports.insert(entry, OpenPort { bound: bound_port, families, task, drained: None });
     Ok(bound_port)
 }
 

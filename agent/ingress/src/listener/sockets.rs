@@ -21,6 +21,14 @@ struct State {
     open: Vec<Weak<OwnedFd>>,
 }
 
+/// The addresses on which a wildcard socket listens.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Families {
+    /// Or only IPv4, where the kernel has no IPv6.
+    Both,
+    OnlyIpv6,
+}
+
 /// Keeps a socket in [`Sockets::open`]. It holds a duplicate descriptor, so drop it together with the socket.
 pub type Registration = Arc<OwnedFd>;
 
@@ -69,9 +77,20 @@ impl Sockets {
 
     /// Listens on a TCP port of every address of this machine; port 0 picks a free one.
     pub fn listen(&self, port: u16) -> io::Result<(TcpListener, Registration)> {
-        let listener = match self.claim(SockType::Stream, (Ipv4Addr::UNSPECIFIED, port).into()) {
+        self.listen_for(Families::Both, port)
+    }
+
+    /// An inherited socket for other families is closed, which frees its port.
+    pub(crate) fn claim_wildcard(&self, kind: SockType, families: Families, port: u16) -> Option<OwnedFd> {
+        let inherited = self.claim(kind, (Ipv4Addr::UNSPECIFIED, port).into())?;
+        let is_only_ipv6 = getsockopt(&inherited, sockopt::Ipv6V6Only) == Ok(true);
+        (is_only_ipv6 == (families == Families::OnlyIpv6)).then_some(inherited)
+    }
+
+    pub(crate) fn listen_for(&self, families: Families, port: u16) -> io::Result<(TcpListener, Registration)> {
+        let listener = match self.claim_wildcard(SockType::Stream, families, port) {
             Some(inherited) => TcpListener::from_std(inherited.into())?,
-            None => bind(port)?,
+            None => bind(families, port)?,
         };
         let registration = self.register(&listener)?;
         Ok((listener, registration))
@@ -83,13 +102,13 @@ fn bound_to(socket: &OwnedFd) -> Option<SocketAddr> {
     address.as_sockaddr_in().map(|v4| (*v4).into()).or(address.as_sockaddr_in6().map(|v6| (*v6).into()))
 }
 
-fn bind(port: u16) -> io::Result<TcpListener> {
-    // One socket for both families, where the kernel has IPv6.
+fn bind(families: Families, port: u16) -> io::Result<TcpListener> {
     let (socket, unspecified) = match TcpSocket::new_v6() {
         Ok(socket) => {
-            setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&socket, sockopt::Ipv6V6Only, &(families == Families::OnlyIpv6))?;
             (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
         }
+        Err(error) if families == Families::OnlyIpv6 => return Err(error),
         Err(_) => (TcpSocket::new_v4()?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
     };
 

@@ -3,7 +3,7 @@
 //!
 //! Source: ip(7), `IP_PKTINFO`; RFC 3542, section 6.
 
-use crate::listener::sockets::{Registration, Sockets};
+use crate::listener::sockets::{Families, Registration, Sockets};
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
     self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage,
@@ -31,16 +31,16 @@ pub struct UdpEndpoints {
     pub local: IpAddr,
 }
 
-fn bind(port: u16) -> io::Result<OwnedFd> {
+fn bind(families: Families, port: u16) -> io::Result<OwnedFd> {
     let open =
         |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
-    // One socket for both families, where the kernel has IPv6.
     let (fd, unspecified) = match open(AddressFamily::Inet6) {
         Ok(fd) => {
-            setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&fd, sockopt::Ipv6V6Only, &(families == Families::OnlyIpv6))?;
             setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true)?;
             (fd, IpAddr::from(Ipv6Addr::UNSPECIFIED))
         }
+        Err(error) if families == Families::OnlyIpv6 => return Err(error.into()),
         Err(_) => {
             let fd = open(AddressFamily::Inet)?;
             setsockopt(&fd, sockopt::Ipv4PacketInfo, &true)?;
@@ -54,9 +54,9 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
 
 impl UdpPort {
     /// Opens the port and returns its number; port 0 picks a free one.
-    pub fn open(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
-        let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
-        let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
+    pub(crate) fn open(sockets: &Sockets, families: Families, port: u16) -> io::Result<(UdpPort, u16)> {
+        let inherited = sockets.claim_wildcard(SockType::Datagram, families, port);
+        let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(families, port), Ok)?.into())?;
         let bound_port = socket.local_addr()?.port();
         let _registration = sockets.register(&socket)?;
         Ok((UdpPort { socket, _registration }, bound_port))

@@ -5,6 +5,7 @@ pub(crate) mod budget;
 pub(crate) mod denied;
 pub(crate) mod hosts;
 pub(crate) mod ingresses;
+pub(crate) mod ipv6_relay;
 pub(crate) mod meter;
 pub(crate) mod offload;
 pub mod routes;

@@ -6,6 +6,7 @@
 use crate::routing::annotated::Annotated;
 use crate::routing::hosts::{key, keys, single_label_keys};
 use crate::routing::ingresses::{self, CHALLENGES};
+use crate::routing::ipv6_relay::Ipv6Relay;
 use crate::routing::site::{HostRules, RouteRule, Site};
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
@@ -33,6 +34,8 @@ pub struct Routes {
     /// The routes of each Gateway with its own addresses, and the Gateway of each such address.
     dedicated: BTreeMap<String, Routes>,
     dedicated_addresses: BTreeMap<IpAddr, String>,
+    /// The listeners that accept only IPv6, and belong to no Gateway.
+    relayed: BTreeSet<Socket>,
     challenges: Vec<String>,
     authorities: BTreeMap<String, Arc<str>>,
     matches_headers: bool,
@@ -75,6 +78,19 @@ impl Routes {
 
         let matches_headers = merged.sites().flat_map(Site::rules).any(RouteRule::matches_headers);
         Routes { matches_headers, ..merged }
+    }
+
+    /// Adds the relays whose ports no Gateway uses.
+    pub fn with_relays(mut self, relays: &[Ipv6Relay]) -> Routes {
+        let dedicated = self.dedicated_ports();
+        for relay in relays {
+            if !self.listeners.contains_key(&relay.socket) && !dedicated.contains(&relay.socket) {
+                self.relayed.insert(relay.socket);
+                self.listen(&relay.listener());
+                self.attach(&relay.route());
+            }
+        }
+        self
     }
 
     fn listen(&mut self, listener: &Listener) {
@@ -190,7 +206,12 @@ impl Routes {
 
     /// The ports of the other Gateways.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
-        self.listeners.iter().map(|(socket, (transport, _))| (socket.port, *transport))
+        let of_gateways = self.listeners.iter().filter(|(socket, _)| !self.relayed.contains(socket));
+        of_gateways.map(|(socket, (transport, _))| (socket.port, *transport))
+    }
+
+    pub(crate) fn relayed_ports(&self) -> &BTreeSet<Socket> {
+        &self.relayed
     }
 
     /// The referenced TLS Secrets, as `NAMESPACE/NAME`.

@@ -51,6 +51,7 @@ impl ProxyConfig {
             port: 0,
             is_udp: listener.socket().is_udp,
             listener_host: listener.host.clone(),
+            addresses: listener.addresses.clone(),
             hosts: vec![listener.host.clone()],
         });
         let route = Route { since: 0, attachments: attachments.collect(), rules: self.rules.clone() };

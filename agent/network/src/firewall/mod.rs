@@ -21,7 +21,7 @@ mod nftables;
 mod placement;
 mod tool;
 
-pub use denials::{Admission, Bypass, Effects};
+pub use denials::{Admission, Bypass, Effects, Restrictions};
 
 use crate::config::{Overlay, Protocol};
 use crate::network::{Inner, Network, if_alive};

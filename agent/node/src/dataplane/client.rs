@@ -1,11 +1,12 @@
 //! The agent's control connection to the data plane process (cluster DNS and the ingress proxy), which it has adopted
 //! or started.
 
-use super::protocol::{self, Status, Update};
+use super::protocol::{self, RelayList, Status, Update};
 use crate::tables::Tables;
 use anyhow::Context as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use skiff_ingress::Ipv6Relay;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::process::Stdio;
@@ -21,6 +22,7 @@ pub struct Client {
     pid: Option<i32>,
     /// The state that the process has received on this connection.
     sent: Option<Arc<Tables>>,
+    sent_relays: Option<Vec<Ipv6Relay>>,
 }
 
 impl Client {
@@ -28,7 +30,7 @@ impl Client {
     pub async fn adopt(dir: &Path) -> std::io::Result<Client> {
         let stream = protocol::connect(dir).await?;
         protocol::write_tag_with(&stream, protocol::AGENT, std::io::stderr().as_fd()).await?;
-        Ok(Client { pid: stream.peer_cred()?.pid(), stream, sent: None })
+        Ok(Client { pid: stream.peer_cred()?.pid(), stream, sent: None, sent_relays: None })
     }
 
     /// Starts a process. After its first update it takes over from the running one, if there is one.
@@ -44,19 +46,22 @@ impl Client {
         let mut child = command.spawn().context("starting it")?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
         tokio::spawn(async move { child.wait().await });
-        Ok(Client { stream, pid, sent: None })
+        Ok(Client { stream, pid, sent: None, sent_relays: None })
     }
 
-    /// Syncs the process to `tables`; with `None`, its state is unchanged. Returns its status and whether anything
+    /// Syncs the process to `tables` and `relays`; `None` leaves that part unchanged. Returns its status and whether anything
     /// changed.
     pub async fn sync(
         &mut self,
         tables: Option<Arc<Tables>>,
+        relays: Option<Vec<Ipv6Relay>>,
         rules_failing_seconds: u32,
     ) -> anyhow::Result<(Status, bool)> {
         let update = tables.as_ref().map(|current| Update::between(self.sent.as_deref(), current)).unwrap_or_default();
-        let update = Update { rules_failing_seconds, ..update };
+        let changed_relays = relays.as_deref().filter(|_| relays != self.sent_relays).map(RelayList::of);
+        let update = Update { rules_failing_seconds, relays: changed_relays, ..update };
         self.sent = tables;
+        self.sent_relays = relays;
 
         let exchange = async {
             protocol::write(&mut self.stream, &update).await?;

@@ -3,36 +3,44 @@
 
 use crate::network::destinations::{Destinations, Purpose};
 use crate::tables::Tables;
-use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use k8s_openapi::api::core::v1::{Node, Secret, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_ingress::tls::certificates::PemKeyPair;
-use skiff_ingress::{Backend, BackendProtocol, Outage, Routes, Table};
+use skiff_ingress::{Backend, BackendProtocol, Ipv6Relay, Outage, Routes, Table};
 use skiff_network::rules;
 use skiff_objects::ingress;
 use skiff_oci::destination::Blocked;
 use skiff_pods::Key;
 use skiff_routing::outage::{LOST, REPLACING_SINCE};
-use skiff_routing::{Port, Target};
+use skiff_routing::{Part, Port, Target};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Updates `table` from `previous` to `current`; `services` are those that changed. A node without Ingress ports
-/// receives no certificates, and its table is empty.
-pub fn update_table(table: &mut Table, previous: &Tables, current: &Tables, services: &BTreeSet<Key>, node: &str) {
+/// What differs from the state that a table was built from.
+#[derive(Clone, Copy)]
+pub struct Changes<'c> {
+    pub previous: &'c Tables,
+    pub services: &'c BTreeSet<Key>,
+    pub has_relays: bool,
+}
+
+/// Updates `table` to `current`. A node without Ingress ports receives no certificates, and its table is empty.
+pub fn update_table(table: &mut Table, current: &Tables, relays: &[Ipv6Relay], changes: Changes<'_>, node: &str) {
+    let Changes { previous, services, has_relays } = changes;
     if !serves_ingress(current, node) {
         *table = Table::default();
         return;
     }
 
-    let have_routes_changed = previous.ingresses != current.ingresses
+    let names_addresses = |part: &Arc<Part>| part.listeners().iter().any(|listener| !listener.addresses.is_empty());
+    let have_routes_changed = has_relays
+        || previous.ingresses != current.ingresses
         || previous.routing != current.routing
+        || (previous.nodes != current.nodes && current.routing.values().any(names_addresses))
         || !serves_ingress(previous, node);
     if have_routes_changed {
-        table.routes = Arc::new(Routes::new(
-            current.ingresses.values().map(Arc::as_ref),
-            current.routing.values().map(Arc::as_ref),
-        ));
+        table.routes = Arc::new(routes(current, node).with_relays(relays));
         table.prune_backends();
     }
 
@@ -70,6 +78,24 @@ pub fn update_table(table: &mut Table, previous: &Tables, current: &Tables, serv
             }
         }
     }
+}
+
+/// Gateways on the addresses of different nodes may have the same port and host, so a node leaves out the others'.
+fn routes(tables: &Tables, own_name: &str) -> Routes {
+    let holders = |ip: &IpAddr| -> Vec<_> {
+        let has_it = |node: &Node| {
+            let mut entries = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+            entries.any(|entry| entry.address.parse() == Ok(*ip))
+        };
+        tables.nodes.values().filter(|node| has_it(node)).filter_map(|node| node.metadata.name.as_deref()).collect()
+    };
+    let is_elsewhere = |addresses: &[IpAddr]| {
+        !addresses.is_empty()
+            && addresses.iter().map(holders).all(|names| !names.is_empty() && !names.contains(&own_name))
+    };
+
+    let parts: Vec<_> = tables.routing.values().map(|part| part.without(is_elsewhere)).collect();
+    Routes::new(tables.ingresses.values().map(Arc::as_ref), parts.iter().map(|part| &**part))
 }
 
 /// Removes the endpoints that the Service's namespace may not reach, and returns one of them.
@@ -156,7 +182,8 @@ mod tests {
             let before = now.clone();
             let node = json!({"metadata": {"labels": labels, "annotations": {PORTS: "80,443"}}});
             now.apply(&[object("nodes", "n", node)], 2, false);
-            update_table(&mut table, &before, &now, &BTreeSet::new(), "n");
+            let changes = Changes { previous: &before, services: &BTreeSet::new(), has_relays: false };
+            update_table(&mut table, &now, &[], changes, "n");
 
             assert_eq!(table.routes.has_ingresses(), expected, "{labels}");
         }

@@ -6,7 +6,7 @@
 //! soon as it has the cluster's state; the new process takes over the listening sockets and the old one drains
 //! (docs/tasks/upgrade.md).
 //!
-//! This file and `client` run in the agent. `protocol`, `debug` and `sites` are shared. The rest run in the process.
+//! This file, `client` and `relays` run in the agent. `protocol`, `debug` and `sites` are shared. The rest run in the process.
 
 mod client;
 mod debug;
@@ -17,6 +17,7 @@ mod node_health;
 mod process;
 mod protocol;
 mod quiesce;
+mod relays;
 mod services;
 mod sites;
 mod state;
@@ -33,11 +34,13 @@ use super::tables::Tables;
 use anyhow::Context as _;
 use client::Client;
 use protocol::{Config, Status};
+use relays::Relays;
 use skiff_base::reports::TaskStatus;
 use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::observed::{FailingBackend, FailingTask, FullProxy};
 use skiff_ingress::Reading;
+use skiff_network::firewall::Restrictions;
 use skiff_proto::fleet::{Responses, Welcome};
 use skiff_routes::debug::{DebugRequest, ProcessReport};
 use std::os::unix::fs::MetadataExt as _;
@@ -56,6 +59,8 @@ const RESTART_MIN: Duration = Duration::from_millis(20);
 const RESTART_MAX: Duration = Duration::from_secs(5);
 /// How long the agent's start and a metrics request wait for the process.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long after the agent's start a new process waits to know its relays, whose sockets it would otherwise close.
+const FIREWALL_WAIT: Duration = Duration::from_secs(15);
 
 /// The agent's handle to the process. Cheap to clone.
 #[derive(Clone)]
@@ -74,6 +79,7 @@ struct Inner {
     status: watch::Sender<Option<Status>>,
     /// None while the Service rules are current.
     rules_failing_since: watch::Sender<Option<Instant>>,
+    relays: parking_lot::Mutex<Relays>,
 }
 
 #[derive(Clone, Default)]
@@ -114,6 +120,7 @@ impl DataPlane {
             applied: watch::Sender::default(),
             status: watch::Sender::default(),
             rules_failing_since: watch::Sender::default(),
+            relays: parking_lot::Mutex::default(),
         })))
     }
 
@@ -141,9 +148,19 @@ impl DataPlane {
     }
 
     pub(super) fn publish(&self, tables: Arc<Tables>) {
+        self.0.relays.lock().follow(&tables);
         self.0
             .desired
             .send_modify(|desired| *desired = DesiredState { sequence: desired.sequence + 1, tables: Some(tables) });
+    }
+
+    pub(super) fn set_restrictions(&self, restrictions: Restrictions) {
+        self.0.relays.lock().restrictions = Some(restrictions);
+    }
+
+    /// The published ports that the process accepts over IPv6.
+    pub(super) fn relayed_ports(&self) -> Vec<skiff_routing::Socket> {
+        self.0.relays.lock().chosen().into_iter().flatten().map(|relay| relay.socket).collect()
     }
 
     /// Records an attempt to apply the Service rules, for the health checks of load balancers.
@@ -242,9 +259,11 @@ impl Inner {
 
         loop {
             let DesiredState { sequence, tables } = desired.borrow_and_update().clone();
-            let has_state = tables.is_some();
+            let relays = tables.as_ref().and_then(|_| self.relays.lock().chosen());
+            // A node without nftables never reads its firewall.
+            let has_state = relays.is_some() || (tables.is_some() && self.started_at.elapsed() > FIREWALL_WAIT);
             let failing_seconds = self.rules_failing_since.borrow().map_or(0, |since| since.elapsed().as_secs() as u32);
-            let (status, has_changed) = client.sync(tables, failing_seconds).await?;
+            let (status, has_changed) = client.sync(tables, relays, failing_seconds).await?;
 
             let is_outdated = status.config != self.config;
             let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_INTERVAL };

@@ -15,6 +15,7 @@ use crate::flags::ingress_args::IngressArgs;
 use crate::tables::Tables;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};
+use skiff_ingress::Ipv6Relay;
 use skiff_pods::ObjectMap;
 use skiff_proto::fleet::Object;
 use skiff_runtime::cgroup::Cgroup;
@@ -79,6 +80,31 @@ pub struct Update {
     /// For how long the agent has failed to apply the Service rules. Every update has it, also an empty one.
     #[prost(uint32, tag = "3")]
     pub rules_failing_seconds: u32,
+    /// If set, it replaces the published ports that accept IPv6.
+    #[prost(message, optional, tag = "4")]
+    pub relays: Option<RelayList>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RelayList {
+    /// Each is `NAMESPACE SERVICE SOCKET`.
+    #[prost(string, repeated, tag = "1")]
+    entries: Vec<String>,
+}
+
+impl RelayList {
+    pub fn of(relays: &[Ipv6Relay]) -> RelayList {
+        let entry = |Ipv6Relay { namespace, service, socket }: &Ipv6Relay| format!("{namespace} {service} {socket}");
+        RelayList { entries: relays.iter().map(entry).collect() }
+    }
+
+    pub fn relays(&self) -> Vec<Ipv6Relay> {
+        let relay = |entry: &String| {
+            let [namespace, service, socket] = entry.split(' ').collect::<Vec<_>>()[..] else { return None };
+            Some(Ipv6Relay { namespace: namespace.into(), service: service.into(), socket: socket.parse().ok()? })
+        };
+        self.entries.iter().filter_map(relay).collect()
+    }
 }
 
 /// The response to an [`Update`], sent once the update applies to new requests.
@@ -141,7 +167,7 @@ impl Update {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.objects.is_empty() && !self.is_snapshot
+        self.objects.is_empty() && !self.is_snapshot && self.relays.is_none()
     }
 }
 

@@ -115,6 +115,9 @@ impl Services {
         for error in status.gateway_errors.iter().filter(|error| !self.listening.gateway_errors.contains(error)) {
             tracing::warn!("cannot serve a Gateway, retrying: {error}");
         }
+        for error in status.relay_errors.iter().filter(|error| !self.listening.relay_errors.contains(error)) {
+            tracing::warn!("a published {error}");
+        }
         self.listening = status;
     }
 

@@ -6,7 +6,7 @@ use super::{health, ingress, node_health};
 use crate::tables::Tables;
 use skiff_daemon::supervise;
 use skiff_dns::Zone;
-use skiff_ingress::Table;
+use skiff_ingress::{Ipv6Relay, Table};
 use skiff_network::rules;
 use skiff_pods::Key;
 use skiff_types::compose::HOST_NETWORK;
@@ -15,6 +15,7 @@ use std::net::IpAddr;
 pub struct DataPlaneState {
     local_node: rules::LocalNode,
     tables: Tables,
+    relays: Vec<Ipv6Relay>,
     pub zone: Zone,
     pub ingress: Table,
     pub health: health::DesiredHealthChecks,
@@ -30,6 +31,7 @@ impl DataPlaneState {
         DataPlaneState {
             local_node,
             tables: Tables::default(),
+            relays: Vec::new(),
             zone,
             ingress: Table::default(),
             health: health::DesiredHealthChecks::new(),
@@ -48,8 +50,13 @@ impl DataPlaneState {
             let _ = supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key));
         }
 
+        if let Some(list) = &update.relays {
+            self.relays = list.relays();
+        }
+        let changes =
+            ingress::Changes { previous: &previous, services: &services, has_relays: update.relays.is_some() };
         let _ = supervise::catch_panic("ingresses", &self.local_node.node, || {
-            ingress::update_table(&mut self.ingress, &previous, &self.tables, &services, &self.local_node.node);
+            ingress::update_table(&mut self.ingress, &self.tables, &self.relays, changes, &self.local_node.node);
         });
     }
 

@@ -1,6 +1,7 @@
 //! Measures this node for the list of problems, and hands the result to the heartbeats. It judges nothing. The ports of
 //! pods also go to their status.
 
+pub mod host_sockets;
 mod images;
 mod latest;
 mod listeners;
@@ -32,6 +33,7 @@ use skiff_network::firewall::{Admission, Bypass};
 use skiff_objects::ingress;
 use skiff_pods::{PodDirectory, ShortageLog};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,6 +42,7 @@ use volumes::VolumeMonitor;
 
 /// Volumes and the host's settings change slowly, and cost more to read.
 const SLOW_INTERVAL: Duration = Duration::from_secs(20);
+const OUTSIDERS_INTERVAL: Duration = Duration::from_secs(10);
 /// Changes within this time share one report.
 const CHANGE_WAIT: Duration = Duration::from_millis(200);
 /// Pods that change within this time share one listing of sockets.
@@ -59,6 +62,7 @@ struct Latest {
     /// The bytes per second of a busy disk.
     disk_throughput: watch::Sender<Option<u64>>,
     saturated: watch::Sender<Vec<NodeShortage>>,
+    outsiders: watch::Sender<Vec<IpAddr>>,
 }
 
 /// Each measurement has its own loop, so that one which hangs on a disk or a path delays no report.
@@ -77,6 +81,7 @@ pub async fn run(
         stopped = images::monitor(agent, &latest.unavailable_images) => stopped,
         stopped = processes::monitor(agent, &history, &latest.busy_processes) => stopped,
         stopped = saturation::monitor(agent, &pods, &latest.disk_throughput, &latest.saturated) => stopped,
+        stopped = list_outsiders(agent, &latest) => stopped,
         stopped = check_slowly(agent, &pods, &latest) => stopped,
     };
     Err(error)
@@ -116,6 +121,7 @@ async fn report(agent: &Agent, latest: &Latest, shortages: &ShortageLog) -> anyh
             failing_tasks: truncate_entries(&failing_tasks),
             busy_processes: truncate_entries(&latest.busy_processes.borrow()),
             faults: truncate_entries(&latest.faults.borrow()),
+            outsiders: truncate_entries(&latest.outsiders.borrow()),
             blocked_ports: ingress_ports(agent, Admission::Closed),
             limited_ports: ingress_ports(agent, Admission::Limited),
             resolver_outages: truncate_entries(&agent.dataplane.resolver_outages()),
@@ -178,6 +184,17 @@ async fn check_listeners(agent: &Agent, pods: PodDirectory, latest: &Latest) -> 
             () = sleep_until(next_at) => {}
             () = pods.port_reporter_changed() => sleep_until(earliest).await,
         }
+    }
+}
+
+async fn list_outsiders(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
+    loop {
+        match agent.network.outsiders().await {
+            Ok(outsiders) => publish(&latest.outsiders, outsiders),
+            // Other software may have deleted the table, which is then repaired.
+            Err(error) => tracing::debug!("cannot list the sources that the member filter has dropped: {error:#}"),
+        }
+        next_round(OUTSIDERS_INTERVAL).await;
     }
 }
 

@@ -172,11 +172,7 @@ impl Kubelet {
 
     /// The routes for servers, which include Skiff's own.
     pub fn routes(&self) -> Router {
-        Self::kubelet_routes()
-            .route("/drill", post(drill))
-            .route("/listeners", get(listeners))
-            .with_state(self.clone())
-            .merge(self.0.extra_routes.clone())
+        Self::kubelet_routes().route("/drill", post(drill)).with_state(self.clone()).merge(self.0.extra_routes.clone())
     }
 
     fn kubelet_routes() -> Router<Kubelet> {
@@ -315,15 +311,6 @@ async fn logs(
 async fn machine_logs() -> (StatusCode, &'static str) {
     let message = "the host's /var/log is not served, because it is not part of the cluster. Container logs are at /containerLogs/NAMESPACE/POD/CONTAINER\n";
     (StatusCode::FORBIDDEN, message)
-}
-
-/// The ports that programs of this machine hold, which `skiff compose up` must not publish.
-async fn listeners() -> Result<Json<Vec<(&'static str, std::net::SocketAddr)>>, (StatusCode, String)> {
-    let listeners = tokio::task::spawn_blocking(skiff_network::listeners::read).await.map_err(std::io::Error::other);
-    listeners
-        .flatten()
-        .map(Json)
-        .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("reading /proc/net: {error}")))
 }
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Verb::Status { output, cluster } => {
             let status = call(cluster.api()?.request(&dns::STATUS, &())).await?;
             output.print(&status, || describe(&status))?;
+            warn_of_shared_name(&status);
         }
         Verb::Disable { cluster } => {
             call(cluster.api()?.request(&dns::DISABLE, &())).await?;
@@ -138,6 +139,7 @@ async fn enable(options: &EnableOptions) -> anyhow::Result<()> {
     );
 
     print_text(&describe(&status))?;
+    warn_of_shared_name(&status);
     let is_complete = status.failure.is_none() && status.records.values().all(|state| state.rejection.is_none());
     ensure!(is_complete, "the settings are stored, but not all records were written; the servers keep trying");
 
@@ -165,6 +167,17 @@ async fn call<T>(request: impl Future<Output = Result<T, Error>>) -> anyhow::Res
             _ => error.into(),
         },
     })
+}
+
+fn warn_of_shared_name(status: &Status) {
+    let api_name = status.settings.as_ref().and_then(|settings| settings.api_name.as_ref());
+    if let Some(name) = api_name.filter(|_| status.api_name_is_site) {
+        eprintln!(
+            "warning: {} is the host of a site, but its record lists only the servers, because it is the --api-name; \
+             run `skiff dns enable` with another name for the API",
+            name.one_line()
+        );
+    }
 }
 
 fn describe(status: &Status) -> String {

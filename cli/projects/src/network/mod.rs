@@ -5,3 +5,4 @@ pub mod ports;
 pub mod published;
 pub mod service;
 pub mod sites;
+mod table;

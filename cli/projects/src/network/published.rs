@@ -8,6 +8,7 @@ use crate::containers::Container;
 use skiff_client::kinds::{IntOrString, Service, ServicePort};
 use skiff_operations::failure;
 use skiff_reconcile::sites::with_port;
+use std::collections::BTreeSet;
 
 pub struct PublishedPort {
     /// `IP:PORT`.
@@ -33,7 +34,7 @@ impl std::fmt::Display for PublishedPort {
     }
 }
 
-/// Where a Service's ports are reachable. Until it has an address, its node ports on `host` serve instead.
+/// Where a Service's ports are reachable. Until it has one of them, that port's node port on `host` serves instead.
 fn addresses(published: &Service, host: &str, virtual_ip: Option<&str>) -> Vec<PublishedPort> {
     let balancers: Vec<_> = published.balancers().iter().filter_map(|balancer| balancer.ip.as_deref()).collect();
     let preferred = [virtual_ip, Some(host)].into_iter().flatten().find(|ip| balancers.contains(ip));
@@ -44,7 +45,9 @@ fn addresses(published: &Service, host: &str, virtual_ip: Option<&str>) -> Vec<P
 
     let external = published.spec.as_ref().and_then(|spec| spec.external_ips.as_ref()?.first());
     let address = address.or(external.map(String::as_str)).or(loopback);
+    let awaited: BTreeSet<_> = published.awaited_ports().into_iter().map(|port| (port.port, &port.protocol)).collect();
     let describe = |port: &ServicePort| {
+        let address = address.filter(|_| !awaited.contains(&(port.port, &port.protocol)));
         let Some(IntOrString::Int(target)) = port.target_port else { return None };
         let (ip, number) = address.map_or((host, port.node_port), |address| (address, Some(port.port)));
         PublishedPort::new(ip, number?, target, port.protocol.as_ref()?)

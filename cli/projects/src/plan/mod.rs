@@ -73,14 +73,17 @@ impl Plan {
         );
         warned?;
         plan.pods = pods?;
+        let taken_ports = taken_ports?;
         for (object, result) in wanted.iter().zip(results) {
             match result {
+                // Admission rejects a taken port too, with less advice.
+                Err(_) if meta::kind(object) == "Service" && !taken_ports.is_empty() => {}
                 Ok(true) => plan.changed.push(object.describe()),
                 Ok(false) => {}
                 Err(error) => plan.problems.push(format!("{error:#}")),
             }
         }
-        plan.problems.extend(taken_ports?);
+        plan.problems.extend(taken_ports);
         plan.problems.extend(taken_hosts?);
 
         let orphans = plan.find_stale(survey, conversion, scope);
@@ -93,6 +96,7 @@ impl Plan {
         }
 
         ensure!(plan.problems.is_empty(), "{}\nno service was changed", lines(&plan.problems));
+        ports::announce_ipv6(survey, conversion);
         Ok(plan)
     }
 

@@ -67,6 +67,8 @@ pub struct Config {
     pub heartbeats: Option<HeartbeatSource>,
     /// Handles paths under `/skiff/`, authorized by RBAC `nonResourceURLs`.
     pub skiff_paths: Option<SkiffPaths>,
+    /// Finds the holders of the ports that a Service is about to take on the nodes.
+    pub port_check: Option<PortCheck>,
     /// Resource limits for clients.
     pub limits: ApiLimits,
     /// Clock and random number source.
@@ -134,6 +136,26 @@ impl std::fmt::Debug for SkiffPaths {
     }
 }
 
+/// Takes a Service's namespace and name, and protocols with port numbers.
+#[derive(Clone)]
+pub struct PortCheck(pub Arc<CheckPorts>);
+
+type CheckPorts =
+    dyn Fn(&str, &str, Vec<(String, u16)>) -> BoxFuture<'static, Result<Vec<TakenPort>, Status>> + Send + Sync;
+
+pub struct TakenPort {
+    /// Names the port and its holder, as far as the namespace may know that.
+    pub message: String,
+    /// Whether the holder is a program of a node. Only such a holder would lose the port.
+    pub is_of_program: bool,
+}
+
+impl std::fmt::Debug for PortCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PortCheck(..)")
+    }
+}
+
 impl Config {
     /// The configured Service CIDRs. The first one's IP family is the default.
     pub fn service_cidrs(&self) -> Vec<ServiceCidr> {
@@ -165,6 +187,7 @@ impl Config {
             usage: None,
             heartbeats: None,
             skiff_paths: None,
+            port_check: None,
             limits: ApiLimits::default(),
             outside: Environment::default(),
         }

@@ -3,12 +3,15 @@
 //! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load
 //! Balancer".
 
-use super::ports::{grants, has_foreign_address, has_its_ports, ingress_points, is_node_load_balancer, ports};
+use super::ports::{
+    Grant, PortTable, entries, has_foreign_address, has_its_ports, ingress_points, is_node_load_balancer, port_of,
+};
 use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, PortStatus, Service};
 use skiff_objects::ingress;
+use skiff_types::ports::PORT_TAKEN;
 use skiff_view::{Change, Key, Resource, View};
 use std::sync::Arc;
 
@@ -85,31 +88,52 @@ impl Controller for LoadBalancers {
 
         let nodes = serving_nodes(context);
         let all_addresses = with_virtual_ip(context, nodes.iter().cloned());
-        for (key, service, grant) in grants(context.view, gateway::ports(context.view)).services {
-            // The holder of the virtual IP may have none of the Service's pods.
-            let nodes = if is_local(service) { &nodes } else { &all_addresses };
-            let desired = match grant {
-                Ok(()) => match desired_ingress_points(context.view, key, service, nodes) {
-                    // The status records port ownership, so a brief lack of eligible nodes must not clear it.
-                    points if points.is_empty() => previous_ingress_points(context.view, service),
-                    points => points,
-                },
-                Err(conflict) => {
-                    let identity = context.view.identity_at(&Resource::new("", "v1", "services"), key);
-                    let message =
-                        format!("{conflict}; the Service stays pending until the port is free or you change it");
-                    let note = identity.map(|identity| EventNote::warning(identity, "Service", "PortTaken", message));
-                    plan.actions.extend(note.and_then(|note| note.once(context.view)));
-                    Vec::new()
-                }
-            };
+        for grant in PortTable::new(context.view).grants {
+            plan.actions.extend(port_taken_event(context.view, &grant));
 
-            if ingress_points(service) != desired {
-                plan.push(set_status(service, desired));
+            // The holder of the virtual IP may have none of the Service's pods.
+            let nodes = if is_local(grant.service) { &nodes } else { &all_addresses };
+            let desired = if grant.has_any_port() { desired_points(context.view, &grant, nodes) } else { Vec::new() };
+            if ingress_points(grant.service) != desired {
+                plan.push(set_status(grant.service, desired));
             }
         }
         plan
     }
+}
+
+fn port_taken_event(view: &View, grant: &Grant<'_>) -> Option<Action> {
+    let conflict = grant.withheld.values().next()?.shown_in(&grant.key.namespace);
+    let consequence = match grant.withheld.len() {
+        _ if !grant.has_any_port() => "the Service stays pending until the port is free or you change it".to_owned(),
+        1 => "the Service has its other ports".to_owned(),
+        count => format!("the Service has all but {count} of its ports"),
+    };
+
+    let identity = view.identity_at(&Resource::new("", "v1", "services"), grant.key)?;
+    EventNote::warning(identity, "Service", "PortTaken", format!("{conflict}; {consequence}")).once(view)
+}
+
+fn desired_points(view: &View, grant: &Grant<'_>, nodes: &[(String, &Arc<Node>)]) -> Vec<LoadBalancerIngress> {
+    let status = |port| {
+        let error = grant.withheld.contains_key(&port).then(|| PORT_TAKEN.to_owned());
+        PortStatus { error, protocol: port.0, port: port.1 }
+    };
+    let ports: Vec<_> = entries(grant.service).iter().map(port_of).map(status).collect();
+
+    // The status records port ownership, so a brief lack of eligible nodes must not clear it.
+    let mut ips = serving_addresses(view, grant.key, grant.service, nodes);
+    if ips.is_empty() {
+        ips = previous_addresses(view, grant.service);
+    }
+
+    let point = |ip| LoadBalancerIngress {
+        hostname: None,
+        ip: Some(ip),
+        ip_mode: Some("VIP".into()),
+        ports: Some(ports.clone()),
+    };
+    ips.into_iter().take((STATUS_ENTRIES_MAX / ports.len().max(1)).max(1)).map(point).collect()
 }
 
 fn set_status(service: &Service, points: Vec<LoadBalancerIngress>) -> Action {
@@ -133,13 +157,8 @@ fn release(view: &View, service: &Service) -> Option<Action> {
     (is_ours && is_unserved).then(|| set_status(service, Vec::new()))
 }
 
-/// The Service's ingress points: all nodes, or with `externalTrafficPolicy: Local` those with a ready pod.
-fn desired_ingress_points(
-    view: &View,
-    key: &Key,
-    service: &Service,
-    nodes: &[(String, &Arc<Node>)],
-) -> Vec<LoadBalancerIngress> {
+/// The addresses of all nodes, or with `externalTrafficPolicy: Local` of those with a ready pod.
+fn serving_addresses(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node>)]) -> Vec<String> {
     let backend_nodes = is_local(service).then(|| nodes_with_pods(view, key));
     let has_pods = |node: &Node| {
         backend_nodes.as_ref().is_none_or(|nodes| node.metadata.name.as_ref().is_some_and(|name| nodes.contains(name)))
@@ -149,25 +168,14 @@ fn desired_ingress_points(
         |ip: &str| families.is_none_or(|families| families.iter().any(|family| (family == "IPv6") == ip.contains(':')));
     let eligible = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
 
-    let to_ingress = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
-        hostname: None,
-        ip: Some(address.clone()),
-        ip_mode: Some("VIP".into()),
-        ports: Some(ports(service)),
-    };
-    let nodes_max = (STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1);
-    let mut points: Vec<_> = eligible.take(nodes_max).map(to_ingress).collect();
+    let mut ips: Vec<_> = eligible.map(|(address, _)| address.clone()).collect();
     // Nodes behind different routers may have the same address.
-    points.dedup();
-    points
+    ips.dedup();
+    ips
 }
 
-/// The Service's previous ingress points, without nodes that were deleted or excluded since.
-fn previous_ingress_points(view: &View, service: &Service) -> Vec<LoadBalancerIngress> {
-    let is_open = |point: &&LoadBalancerIngress| {
-        view.nodes
-            .values()
-            .any(|node| ingress::is_open(node) && point.ip.as_ref().is_some_and(|ip| addresses(node).contains(ip)))
-    };
-    ingress_points(service).iter().filter(|_| has_its_ports(service)).filter(is_open).cloned().collect()
+/// The addresses in the Service's status, without nodes that were deleted or excluded since.
+fn previous_addresses(view: &View, service: &Service) -> Vec<String> {
+    let is_open = |ip: &String| view.nodes.values().any(|node| ingress::is_open(node) && addresses(node).contains(ip));
+    ingress_points(service).iter().filter_map(|point| point.ip.clone()).filter(is_open).collect()
 }

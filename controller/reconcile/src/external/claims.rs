@@ -4,10 +4,11 @@
 use super::gateway::{Gateway, Route};
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
+use skiff_types::meta::annotation;
 use skiff_view::{Identity, Resource, View};
 use std::collections::BTreeSet;
 
-pub struct Claim<'a> {
+pub(super) struct Claim<'a> {
     /// Empty means any host.
     pub host: &'a str,
     pub since: i64,
@@ -21,7 +22,7 @@ pub struct Claim<'a> {
 }
 
 /// Applies the ownership rule. Returns the owners, and each rejected claim with the namespace that owns its host.
-pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
+pub(super) fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
     claims.sort_by_key(|Claim { since, claimant, .. }| (*since, claimant.key.clone()));
 
     let mut owners = Owners::default();
@@ -42,18 +43,23 @@ pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>
     (owners, rejected)
 }
 
-pub fn ingresses() -> Resource {
+/// The owners among the Ingresses, which decide whether the nodes serve the rules of another.
+pub fn ingress_owners(view: &View) -> Owners<'_> {
+    resolve_owners(of_ingresses(view)).0
+}
+
+pub(super) fn ingresses() -> Resource {
     Resource::new("networking.k8s.io", "v1", "ingresses")
 }
 
 /// The hosts in an Ingress's rules. The API accepts only lowercase hosts, and an empty one means any host.
-pub fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
+pub(super) fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     let hosts: BTreeSet<_> = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
     if hosts.is_empty() { BTreeSet::from([""]) } else { hosts }
 }
 
-pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
+pub(super) fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
     let mut claims = Vec::new();
     for (key, ingress) in view.served_ingresses() {
         let Some(claimant) = view.identity_at(&ingresses(), key) else { continue };
@@ -77,7 +83,7 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
 }
 
 /// A listener without a hostname claims the hosts of its routes.
-pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
+pub(super) fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
     let mut claims = Vec::new();
     for (gateway, listener) in
         gateways.iter().flat_map(|gateway| gateway.served().map(move |listener| (gateway, listener)))
@@ -96,7 +102,7 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
             claimant,
             port: Some(port),
             is_dedicated: dedicated.is_some(),
-            share_with: "",
+            share_with: annotation(&gateway.object.json, SHARE_WITH).unwrap_or_default(),
         };
         if !listener.host.is_empty() {
             claims.push(claim(&listener.host, listener.since));
@@ -106,6 +112,7 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
         for route in routes.iter().filter_map(|route| route.served.as_ref()) {
             let attachments = route.attachments.iter().filter(|attachment| {
                 attachment.dedicated == dedicated
+                    && attachment.addresses == listener.addresses
                     && attachment.port == port
                     && !attachment.is_udp
                     && attachment.listener_host.is_empty()

@@ -8,7 +8,7 @@ use super::gateway::{Fault, GROUP, Gateway};
 use super::ports::ingress_points;
 use crate::action::{Action, Context, Plan};
 use skiff_json::json;
-use skiff_objects::ingress::{ANNOUNCED, POOL, is_pooled};
+use skiff_objects::ingress::{ANNOUNCED, POOL, is_pooled, pool_share};
 use skiff_types::meta::str_at;
 use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,11 +136,6 @@ fn requests(context: &Context<'_>, gateway: &Gateway<'_>, is_working: bool, shar
     pooled.map(|ip| Request { is_ipv6: ip.is_ipv6(), address: Some(*ip) }).collect()
 }
 
-/// The number of a pool's addresses at which a namespace's Gateways get no more.
-fn share(pool_size: usize) -> usize {
-    (pool_size * 3 / 4).max(1)
-}
-
 fn reserve(
     context: &Context<'_>,
     gateway: &Gateway<'_>,
@@ -185,10 +180,10 @@ fn reserve(
     }
 
     let used = usage.entry((gateway.object.identity.key.namespace.clone(), request.is_ipv6)).or_default();
-    if *used >= share(pool_size) {
+    if *used >= pool_share(pool_size) {
         return refuse(&format!(
             "its namespace has its share of the pool, {} of {pool_size}; enlarge the servers' --load-balancer-pool",
-            share(pool_size)
+            pool_share(pool_size)
         ));
     }
 

@@ -2,7 +2,7 @@
 //! `ResolvedRefs` depend only on the objects.
 
 use super::claims::{self, Claim};
-use super::gateway::{self, CONTROLLER, GROUP, Gateway, Route, Verdict, policies, reservations};
+use super::gateway::{self, CONTROLLER, GROUP, Gateway, Route, Verdict, hosts, policies, reservations};
 use super::gateway_addresses::{self, Shortage};
 use super::gateway_conditions::{conditions, status_update, verdict_condition};
 use super::{gateway_classes, gateway_programmed};
@@ -38,6 +38,7 @@ impl Controller for Gateways {
             (GROUP, "referencegrants"),
             (GROUP, "backendtlspolicies"),
             ("networking.k8s.io", "ingresses"),
+            ("networking.k8s.io", "ingressclasses"),
             ("apiextensions.k8s.io", "customresourcedefinitions"),
             ("", "configmaps"),
             ("", "namespaces"),
@@ -50,7 +51,7 @@ impl Controller for Gateways {
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let is_affected = match change.resource.plural.as_str() {
             "gatewayclasses" => return vec![all_classes(), all_gateways()],
-            "nodes" | "ingresses" => !view.gateways.is_empty(),
+            "nodes" => !view.gateways.is_empty(),
             // The objects of a removed CRD disappear without events.
             "customresourcedefinitions" => reservations::all(view).next().is_some(),
             _ => gateway::is_affected_by(view, change),
@@ -86,6 +87,7 @@ impl Controller for Gateways {
                 plan.actions.extend(status_update(gateway.object, status));
             }
             plan.actions.extend(host_conflict_events(context.view, &gateways, &routes));
+            plan.actions.extend(routes.iter().filter_map(|route| foreign_host_event(context.view, route)));
         }
 
         plan.actions
@@ -156,6 +158,12 @@ fn policy_status(context: &Context<'_>, policy: &Document, routes: &[Route<'_>])
         (gateway, [effective.and(validity.clone()), resolved.clone()])
     });
     parent_statuses(context, policy, ["ancestors", "ancestorRef"], verdicts.collect())
+}
+
+/// A route that keeps other hosts is still accepted, so its status does not show the loss.
+fn foreign_host_event(view: &View, route: &Route<'_>) -> Option<Action> {
+    let host = route.foreign_hosts.keys().next().filter(|_| route.served.is_some())?;
+    EventNote::warning(&route.object.identity, route.kind, "HostTaken", hosts::taken_message(host)).once(view)
 }
 
 /// Warns the newer of an Ingress and a Gateway that claim the same host on the same port.

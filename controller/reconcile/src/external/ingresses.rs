@@ -2,7 +2,7 @@
 //! event for whatever they cannot serve.
 
 use super::ingress_problems::{self, EVENTS_MAX, Problem, backends, missing_class};
-use super::ports::{PortConflict, grants};
+use super::ports::{PortConflict, PortTable};
 use super::{addresses, claims, is_true, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
@@ -10,7 +10,6 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, Ingr
 use skiff_objects::ingress::{READY, class_of, ports};
 use skiff_routing::ownership::SHARE_WITH;
 use skiff_view::{AddressManager, Change, Key, View};
-use std::collections::BTreeSet;
 
 pub(crate) struct Ingresses;
 
@@ -81,7 +80,7 @@ impl Controller for Ingresses {
             return plan;
         }
 
-        let conflicts = grants(context.view, BTreeSet::new()).ingresses;
+        let conflicts = PortTable::established(context.view).ingresses;
         let is_taken = |port: &u16| conflicts.iter().any(|conflict| conflict.port.1 == i32::from(*port));
         let nodes = serving_nodes(context)
             .into_iter()
@@ -119,9 +118,10 @@ fn set_status(ingress: &Ingress, addresses: Vec<String>) -> Action {
 
 /// The event reasons and messages for parts of an Ingress that are not served.
 pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, conflicts: &[PortConflict]) -> Vec<Problem> {
-    let ports = conflicts
-        .iter()
-        .map(|conflict| ("PortTaken", format!("{conflict}; nodes that use it serve no Ingress until it is free")));
+    let ports = conflicts.iter().map(|conflict| {
+        let conflict = conflict.shown_in(&key.namespace);
+        ("PortTaken", format!("{conflict}; nodes that use it serve no Ingress until it is free"))
+    });
 
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, owner)| {

@@ -6,7 +6,7 @@
 
 pub mod acme;
 mod balancers;
-mod claims;
+pub mod claims;
 mod external_ips;
 pub mod gateway;
 #[cfg(test)]
@@ -24,7 +24,9 @@ pub mod harmless;
 mod ingress_problems;
 mod ingresses;
 mod pools;
-mod ports;
+#[cfg(test)]
+mod port_tests;
+pub mod ports;
 pub mod records;
 pub mod sites;
 #[cfg(test)]

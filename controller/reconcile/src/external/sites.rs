@@ -2,13 +2,13 @@
 //! Services. Each comes with its backends, or with the reason why no request reaches them.
 
 use super::ingress_problems::missing_class;
-use super::ports::{Grants, PortConflict, grants, ingress_points};
+use super::ports::{self, Capture, Grant, Holder, PortConflict, PortTable, ingress_points, port_of};
 use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local, nodes_with_pods};
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use skiff_json::Value;
-use skiff_objects::ingress::{READY, TlsEntries, is_pooled, ports};
-use skiff_routing::{Port, SiteCheck, Target};
+use skiff_objects::ingress::{READY, TlsEntries, announcer, is_pooled, ports};
+use skiff_routing::{Port, SiteCheck, Socket, Target};
 use skiff_types::bug;
 use skiff_types::meta::{annotation, list_at, str_at};
 use skiff_view::{Document, Key, View};
@@ -19,8 +19,6 @@ use std::net::{IpAddr, SocketAddr};
 pub const SITES_MAX: usize = 16_384;
 
 const DENYLIST: &str = "nginx.ingress.kubernetes.io/denylist-source-range";
-/// The condition of a Service whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback.
-const LOOPBACK: &str = "skiff.dev/Loopback";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
@@ -81,9 +79,16 @@ impl Obstacle {
         Obstacle { message: message.into(), redacted: None }
     }
 
-    fn of_port(conflict: &PortConflict, namespace: &str, consequence: &str) -> Obstacle {
-        let redacted = conflict.redacted_for(namespace).map(|message| message + consequence);
-        Obstacle { message: format!("{conflict}{consequence}"), redacted }
+    pub fn of_port(conflict: &PortConflict, namespace: &str, consequence: &str) -> Obstacle {
+        let message = format!("{conflict}{consequence}");
+        let redacted = Some(conflict.shown_in(namespace) + consequence).filter(|redacted| *redacted != message);
+        Obstacle { message, redacted }
+    }
+
+    fn of_capture(Capture { conflict, nodes }: &Capture<'_>, namespace: &str) -> Obstacle {
+        let others = if nodes.len() > 1 { " and others" } else { "" };
+        let consequence = format!(", as a host port on {}{others}", nodes.first().copied().unwrap_or_default());
+        Obstacle::of_port(conflict, namespace, &consequence)
     }
 
     fn of_owner(subject: &str, namespace: &str) -> Obstacle {
@@ -115,14 +120,16 @@ impl Sites {
 /// The sites by namespace and name. The name is a host, `*` for any host, `KIND/NAME` for a route without a
 /// host, or `service/NAME:PORT`.
 pub fn sites(view: &View) -> BTreeMap<Key, Site> {
-    let grants = grants(view, gateway::ports(view));
+    let table = PortTable::new(view);
+    let grants: BTreeMap<_, _> = table.grants.iter().map(|grant| (grant.key, grant)).collect();
     let mut sites = Sites::default();
 
-    add_ingresses(&mut sites, view, &grants);
-    add_routes(&mut sites, view);
+    add_ingresses(&mut sites, view, &table);
+    add_routes(&mut sites, view, &table);
     for (key, service) in view.services.iter().filter(|(_, service)| !gateway::reservations::is_reservation(service)) {
-        let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        for (name, site) in ports.filter_map(|port| of_service_port(view, (key, service), port, &grants)) {
+        let grant = grants.get(key).copied();
+        let entries = ports::entries(service).iter();
+        for (name, site) in entries.filter_map(|port| of_service_port(view, (key, service), port, grant)) {
             let Some(entry) = sites.entry(name) else { break };
             *entry = site;
         }
@@ -174,7 +181,7 @@ fn common_obstacle(view: &View) -> Option<String> {
     failures?.pop().map(|message| format!("no node can open the Ingress ports: {message}"))
 }
 
-fn add_ingresses(sites: &mut Sites, view: &View, grants: &Grants<'_>) {
+fn add_ingresses(sites: &mut Sites, view: &View, table: &PortTable<'_>) {
     let common = common_obstacle(view);
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let owners: BTreeMap<_, _> =
@@ -184,7 +191,7 @@ fn add_ingresses(sites: &mut Sites, view: &View, grants: &Grants<'_>) {
     let mut closed = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
         let is_served = view.is_served(ingress);
-        let obstacle = match (is_served, grants.ingresses.first()) {
+        let obstacle = match (is_served, table.ingresses.first()) {
             (true, Some(taken)) => {
                 Some(Obstacle::of_port(taken, &key.namespace, ", so requests on it reach no Ingress"))
             }
@@ -225,12 +232,46 @@ fn add_ingresses(sites: &mut Sites, view: &View, grants: &Grants<'_>) {
         }
     }
 
+    add_captured_ingress_ports(sites, view, table, &node_ports);
+
     // Closing one path of a host is a choice.
     for name in closed {
         if let Some(site) = sites.by_key.get_mut(&name).filter(|site| !site.has_open_rule) {
             let message = "its Ingress denies every client, as `compose up` arranges for a middleware that it lacks";
             site.obstacle.get_or_insert(Obstacle::new(message));
         }
+    }
+}
+
+/// `numbers` are the ports for HTTP and HTTPS. A site with TLS needs the first only for redirects and its certificate.
+fn add_captured_ingress_ports(sites: &mut Sites, view: &View, table: &PortTable<'_>, numbers: &[u16]) {
+    let nodes = proxy_nodes(view, &[]);
+    for (key, site) in sites.by_key.iter_mut().filter(|(_, site)| site.obstacle.is_none()) {
+        let Some(ProxyPort::Ingress { is_secure }) = site.proxy_port else { continue };
+        let needed = numbers.get(..=usize::from(is_secure)).unwrap_or_default();
+
+        let mut captures = needed.iter().rev().map(|&port| Socket { port, is_udp: false }).enumerate();
+        let found = captures.find_map(|(rank, socket)| Some((rank, table.capture(socket, &key.namespace, &nodes)?)));
+        if let Some((rank, capture)) = found {
+            site.has_open_rule &= rank > 0 || capture.nodes.len() < nodes.len();
+            site.obstacle = Some(Obstacle::of_capture(&capture, &key.namespace));
+        }
+    }
+}
+
+/// The nodes whose proxies serve these addresses, or any address if none is a node's.
+fn proxy_nodes<'v>(view: &'v View, addresses: &[IpAddr]) -> BTreeSet<&'v str> {
+    let serving = || view.nodes.iter().filter(|(_, node)| !ports(node).is_empty());
+    let named = serving().filter(|(_, node)| addresses.iter().any(|ip| has_address(node, &ip.to_string())));
+
+    let named: BTreeSet<_> = named.map(|(key, _)| key.name.as_str()).collect();
+    if named.is_empty() { serving().map(|(key, _)| key.name.as_str()).collect() } else { named }
+}
+
+fn nodes_of_gateway<'v>(view: &'v View, gateway: &gateway::Gateway<'v>) -> BTreeSet<&'v str> {
+    match gateway.dedicated() {
+        Some(_) => gateway.reservations.iter().filter_map(|reservation| announcer(reservation.service)).collect(),
+        None => proxy_nodes(view, &gateway.settings.addresses),
     }
 }
 
@@ -274,16 +315,11 @@ fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
     Some(Target { namespace: namespace.into(), service: service.name.clone(), port })
 }
 
-fn add_routes(sites: &mut Sites, view: &View) {
+fn add_routes(sites: &mut Sites, view: &View, table: &PortTable<'_>) {
     let (gateways, routes) = gateway::evaluate(view);
-    let mut listeners = BTreeMap::new();
-    for gateway in &gateways {
-        let has_address = !lacks_address(gateway.gateway);
-        for listener in gateway.served() {
-            let key = (gateway.dedicated(), listener.port, &listener.host);
-            listeners.entry(key).or_insert((gateway, listener, has_address));
-        }
-    }
+    let listeners = gateway::hosts::listeners(&gateways);
+    let nodes: BTreeMap<_, _> =
+        gateways.iter().map(|gateway| (&gateway.object.identity.uid, nodes_of_gateway(view, gateway))).collect();
 
     let no_address = Obstacle::new("its Gateway has no address, and that Gateway's status has the cause");
     for route in routes.iter().filter(|route| !route.parents.is_empty() || is_orphaned(view, route.object)) {
@@ -303,6 +339,7 @@ fn add_routes(sites: &mut Sites, view: &View) {
             continue;
         };
 
+        add_foreign_hosts(sites, route);
         let is_unchecked = SiteCheck::is_off(annotation(&route.object.json, SiteCheck::KEY));
         let shares = || served.rules.iter().flat_map(|rule| &rule.action.shares).filter(|share| share.weight > 0);
         let redirects = served.rules.iter().any(|rule| rule.action.filters.redirect.is_some());
@@ -317,17 +354,21 @@ fn add_routes(sites: &mut Sites, view: &View) {
         });
 
         for (attachment, host) in served.attachments.iter().flat_map(|to| to.hosts.iter().map(move |host| (to, host))) {
-            let listener_key = (attachment.dedicated.clone(), attachment.port, &attachment.listener_host);
-            let Some(&(gateway, listener, has_address)) = listeners.get(&listener_key) else { continue };
-            let obstacle = if has_address { obstacle.as_ref() } else { Some(&no_address) };
+            let Some(&(gateway, listener)) = listeners.get(&gateway::hosts::listener_of(attachment)) else { continue };
+            let obstacle = if lacks_address(gateway.gateway) { Some(&no_address) } else { obstacle.as_ref() };
+            let nodes = &nodes[&gateway.object.identity.uid];
+            let capture = table.capture(listener.socket(), &identity.key.namespace, nodes);
+            let is_captured = capture.as_ref().is_some_and(|capture| capture.nodes.len() == nodes.len());
             let secrets = listener.secrets.iter().filter_map(|secret| secret.split_once('/'));
 
             let name = if host.is_empty() { &own_name } else { host };
             let Some(site) = sites.entry(Key::new(&identity.key.namespace, name)) else { continue };
             site.backends.extend(shares().filter_map(|share| share.target.clone()));
             site.resource.clone_from(&identity.resource.plural);
-            site.has_open_rule |= obstacle.is_none() && has_backend;
+            site.has_open_rule |= obstacle.is_none() && has_backend && !is_captured;
             site.obstacle = site.obstacle.take().or_else(|| obstacle.cloned());
+            site.obstacle =
+                site.obstacle.take().or_else(|| Some(Obstacle::of_capture(&capture?, &identity.key.namespace)));
 
             site.is_unchecked |= is_unchecked;
             let had_tls = !site.secrets.is_empty();
@@ -346,6 +387,16 @@ fn add_routes(sites: &mut Sites, view: &View) {
                 };
             }
         }
+    }
+}
+
+fn add_foreign_hosts(sites: &mut Sites, route: &gateway::Route<'_>) {
+    let identity = &route.object.identity;
+    for (host, owner) in &route.foreign_hosts {
+        let Some(site) = sites.entry(Key::new(&identity.key.namespace, host)) else { continue };
+        site.resource.clone_from(&identity.resource.plural);
+        site.address.clone_from(host);
+        site.obstacle = Some(Obstacle::of_owner("the host", owner));
     }
 }
 
@@ -378,10 +429,10 @@ fn of_service_port(
     view: &View,
     (key, service): (&Key, &Service),
     port: &ServicePort,
-    grants: &Grants<'_>,
+    grant: Option<&Grant<'_>>,
 ) -> Option<(Key, Site)> {
     let site = match service.spec.as_ref()?.type_.as_deref() {
-        Some(kind @ ("LoadBalancer" | "NodePort")) => on_all_nodes(view, (key, service), kind, port, grants)?,
+        Some(kind @ ("LoadBalancer" | "NodePort")) => on_all_nodes(view, (key, service), kind, port, grant)?,
         Some("ExternalName") => return None,
         _ => on_external_ip(view, (key, service), port).or_else(|| on_loopback(service, port))?,
     };
@@ -409,11 +460,16 @@ fn on_all_nodes(
     (key, service): (&Key, &Service),
     kind: &str,
     port: &ServicePort,
-    grants: &Grants<'_>,
+    grant: Option<&Grant<'_>>,
 ) -> Option<Site> {
     let point = ingress_points(service).first().and_then(|point| point.ip.clone().or(point.hostname.clone()));
-    let granted = grants.services.iter().find(|(granted, ..)| *granted == key);
-    let conflict = granted.and_then(|(.., outcome)| outcome.as_ref().err());
+    let conflict = grant.and_then(|grant| grant.withheld.get(&port_of(port)));
+
+    // A large range skips Skiff's own ports, and nobody expects it there.
+    let is_of_skiff = conflict.is_some_and(|conflict| matches!(conflict.holder, Holder::System(_) | Holder::NodePorts));
+    if is_of_skiff && port.node_port.is_none() && grant.is_some_and(Grant::has_any_port) {
+        return None;
+    }
     let conflict = conflict.map(|conflict| Obstacle::of_port(conflict, &key.namespace, ""));
 
     let node_port = port.node_port.filter(|_| kind == "NodePort" || conflict.is_some());
@@ -482,15 +538,8 @@ pub fn has_address(node: &Node, ip: &str) -> bool {
 }
 
 fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {
-    let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    let granted = conditions.iter().find(|condition| condition.type_ == LOOPBACK)?;
-
-    let address = granted.message.split(',').find_map(|entry| {
-        let (address, protocol) = entry.split_once('/')?;
-        let address: SocketAddr = address.parse().ok()?;
-        let is_port = i32::from(address.port()) == port.port && protocol == port.protocol.as_deref().unwrap_or("TCP");
-        is_port.then_some(address)
-    })?;
+    let is_port = |protocol: &str, address: &SocketAddr| (protocol.to_owned(), address.port().into()) == port_of(port);
+    let (_, address) = ports::on_loopback(service).find(|(protocol, address)| is_port(protocol, address))?;
     Some(Site { address: address.to_string(), clients: Clients::Nodes, ..Site::default() })
 }
 

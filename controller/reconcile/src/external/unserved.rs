@@ -1,6 +1,6 @@
 //! Lists the stored networking objects that this release does not serve as written, for the check before an upgrade.
 
-use super::ingresses;
+use super::{gateway, ingresses};
 use skiff_routing::service_limits;
 use skiff_view::{Key, View};
 
@@ -13,6 +13,11 @@ pub fn unserved(view: &View) -> Vec<(&'static str, &Key, String)> {
     for (key, ingress) in view.served_ingresses() {
         let problems = ingresses::problems(view, key, ingress, &[]).into_iter();
         found.extend(problems.filter(|(reason, _)| REASONS.contains(reason)).map(|(_, cause)| ("Ingress", key, cause)));
+    }
+
+    for route in gateway::evaluate(view).1 {
+        let causes = route.foreign_hosts.keys().map(|host| gateway::hosts::taken_message(host));
+        found.extend(causes.map(|cause| (route.kind, &*route.object.identity.key, cause)));
     }
 
     for (key, service) in view.services.iter() {

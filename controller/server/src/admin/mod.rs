@@ -6,7 +6,7 @@ mod members;
 use crate::credentials::token_keys;
 use crate::messaging::router::Router;
 use crate::{
-    ServerState, alerts, backup, builds, dns, encryption, health, history, images, logs, maintenance, settings,
+    ServerState, alerts, backup, builds, claims, dns, encryption, health, history, images, logs, maintenance, settings,
     storage, timeline, virtual_ip, volumes,
 };
 use std::sync::Arc;
@@ -16,6 +16,7 @@ pub fn router(server: &Arc<ServerState>) -> Router {
     alerts::routes(&mut router);
     backup::routes(&mut router);
     builds::routes(&mut router);
+    claims::routes(&mut router);
     debug::routes(&mut router);
     dns::api::routes(&mut router);
     encryption::admin::routes(&mut router);

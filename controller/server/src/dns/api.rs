@@ -5,6 +5,7 @@ use crate::ServerState;
 use crate::messaging::router::Router;
 use skiff_api::status::Status;
 use skiff_dns_records::{Owner, Provider};
+use skiff_reconcile::records;
 use skiff_routes::Empty;
 use skiff_routes::dns::{self, Enable};
 
@@ -22,7 +23,11 @@ fn unavailable(error: anyhow::Error) -> Status {
 
 async fn status(server: &ServerState) -> anyhow::Result<dns::Status> {
     let settings = stored::account(server).await?.map(|(_, account)| account.settings);
-    Ok(dns::Status { settings, ..stored::status(server).await? })
+    let api_name = settings.as_ref().and_then(|settings| settings.api_name.as_deref());
+    let api_name_is_site =
+        api_name.is_some_and(|name| !records::hosts(&server.view.read(), |host| host == name).is_empty());
+
+    Ok(dns::Status { settings, api_name_is_site, ..stored::status(server).await? })
 }
 
 async fn enable(server: &ServerState, Enable { settings, token }: Enable) -> Result<u64, Status> {

@@ -4,6 +4,7 @@
 mod api;
 mod background;
 mod certificates;
+pub mod credentials;
 pub mod cut_off;
 mod metric;
 mod observer;

@@ -57,6 +57,7 @@ impl Observer {
             virtual_ip: server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, ip)),
             probes: server.health_inputs.probes.borrow().clone(),
             prospects: server.health_inputs.prospects.borrow().clone(),
+            credential_excesses: server.health_inputs.credential_excesses.borrow().clone(),
             backups,
             certificates,
             ca_expiry: self.certificates.ca_expiry(server.cluster_ca.bundle()),

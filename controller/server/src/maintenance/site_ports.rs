@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use skiff_health::probe::{Outcome, PROBES_MAX, Probe};
 use skiff_maintenance::SitePort;
 use skiff_objects::ingress;
-use skiff_reconcile::sites::{ProxyPort, published_address, sites};
+use skiff_reconcile::sites::{ProxyPort, Site, has_address, published_address, sites};
 use skiff_view::{Key, View};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -39,6 +39,11 @@ pub async fn probe(server: &ServerState, name: &str) -> Result<Vec<SitePort>> {
     Ok(ports.collect())
 }
 
+/// A node does not open the port of a Gateway on other nodes' addresses.
+fn is_served_by(node: &Node, site: &Site) -> bool {
+    site.only_addresses.is_empty() || site.only_addresses.iter().any(|ip| has_address(node, &ip.to_string()))
+}
+
 /// A site with TLS also needs the other Ingress port, for redirects and its certificate.
 fn numbers(view: &View, node: &Node) -> BTreeSet<u16> {
     let ingress_ports = ingress::ports(node);
@@ -50,8 +55,8 @@ fn numbers(view: &View, node: &Node) -> BTreeSet<u16> {
     for site in sites(view).values().filter(|site| !site.is_unchecked) {
         match site.proxy_port {
             Some(ProxyPort::Ingress { .. }) => numbers.extend(&ingress_ports),
-            Some(ProxyPort::Gateway(port)) => numbers.extend([port]),
-            None => {}
+            Some(ProxyPort::Gateway(port)) if is_served_by(node, site) => numbers.extend([port]),
+            Some(ProxyPort::Gateway(_)) | None => {}
         }
     }
     numbers

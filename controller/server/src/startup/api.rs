@@ -8,7 +8,7 @@ use crate::nodes::api::NodeClients;
 use crate::nodes::streams::AgentConnector;
 use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
-use crate::{ServerState, acme, admin, backup, health, images, storage};
+use crate::{ServerState, acme, admin, backup, claims, health, images, storage};
 use skiff_apiserver::{
     ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, Service,
     SkiffPaths, TokenSigner, UsageSource,
@@ -104,6 +104,8 @@ fn add_callbacks(config: &mut ApiConfig, server: &Arc<ServerState>) {
     let state = server.clone();
     let check = Arc::new(move |der: &[u8]| cert_check::check(&state.view, &state.store, state.cluster_ca.trust(), der));
     config.certificates = Some(CertificateCheck { check, revocations: server.revocations.subscribe() });
+
+    config.port_check = Some(claims::port_check(server));
 
     let usage = server.usage.clone();
     config.usage = Some(UsageSource(Arc::new(move || usage.now())));

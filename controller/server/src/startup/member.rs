@@ -80,6 +80,7 @@ pub(super) async fn start(
         changes,
         peer_tls,
         virtual_ip: Default::default(),
+        node_sockets: Arc::default(),
         dns: Default::default(),
         reboots: Default::default(),
         is_ready: Default::default(),

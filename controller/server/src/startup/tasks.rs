@@ -42,6 +42,7 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("health-process", health::own::monitor_process);
     tasks.spawn("health-peers", health::peers::run);
     tasks.spawn("health-probes", health::probes::run);
+    tasks.spawn("health-credentials", health::credentials::run);
     tasks.spawn("health-prospects", health::prospects::run);
     tasks.spawn("problem-history", history::problems::record);
 

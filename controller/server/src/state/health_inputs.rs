@@ -23,6 +23,7 @@ pub struct Inputs {
     pub probe_plan: watch::Sender<Arc<Plan>>,
     pub probes: watch::Sender<Arc<Records>>,
     pub prospects: watch::Sender<Arc<Prospects>>,
+    pub credential_excesses: watch::Sender<Arc<[skiff_health_controller::observations::CredentialExcess]>>,
     /// Requests an evaluation before the next round.
     pub refresh: Notify,
     /// When the last evaluation began.

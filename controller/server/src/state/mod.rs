@@ -22,6 +22,7 @@ use skiff_apiserver::{ApiServer, Client, ObjectStore, UserInfo};
 use skiff_fleet::{Calls, Heartbeats, Publisher, Renewals, UsageReports, Welcome};
 use skiff_identity::Subject;
 use skiff_manager::{LeaderContext, LivenessSender};
+use skiff_reconcile::ports::requests::Sockets;
 use skiff_store::{PeerPem, PeerTls, Store};
 use skiff_view::{Changes, Key, SharedView};
 use std::collections::BTreeMap;
@@ -69,6 +70,8 @@ pub(crate) struct ServerState {
     pub agent: tokio::sync::Mutex<Option<tokio::process::Child>>,
     /// Opens streams to the agents that are connected to this server.
     pub calls: Arc<Calls>,
+    /// The nodes' listening sockets, and when their last listing began.
+    pub node_sockets: Arc<tokio::sync::Mutex<Option<(std::time::Instant, Sockets)>>>,
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
     pub backups: watch::Sender<skiff_routes::backup::ServerStatus>,

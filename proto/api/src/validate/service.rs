@@ -26,7 +26,7 @@ pub(crate) fn service(errors: &mut Errors, object: &Value) {
     match kind {
         "LoadBalancer" => {
             for (i, port) in list(spec, "ports").iter().enumerate() {
-                if int(port, "port") == Some(10250) {
+                if int(port, "port") == Some(10250) && matches!(text(port, "protocol"), "" | "TCP") {
                     let port_path = path.child("ports").index(i);
                     let detail = "may not expose port 10250 externally since it is used by kubelet";
                     errors.push(FieldError::invalid(port_path, 10250, detail));

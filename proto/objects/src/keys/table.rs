@@ -91,6 +91,8 @@ const SETTINGS: &[Declaration] = &[
         "Comma-separated names in `/etc/hosts` for its node's address"),
     annotation("skiff.dev/fall-back-to-unready", &["Service"], &[Users],
         "`true` sends traffic to the oldest version of its running pods while none is ready"),
+    annotation("skiff.dev/ipv6-ports", &["Service"], &[Users],
+        "Comma-separated `PORT/PROTOCOL` entries of a load balancer that also [accept IPv6](ports.md#ipv6)"),
     annotation("skiff.dev/publish-unready", &["Service"], &[Users],
         "`true` also publishes unready pods, unless they are terminating or their node is lost"),
 ];
@@ -112,7 +114,7 @@ const INGRESS: &[Declaration] = &[
     annotation("ingress.skiff.dev/check", &["Ingress", "HTTPRoute", "GRPCRoute"], &[Users],
         "The path that Skiff [requests after errors](../tasks/status.md#sites), by default `/`. `false` turns off \
          these requests and the checks of the site's addresses"),
-    annotation("ingress.skiff.dev/share-hosts-with", &["Ingress"], &[Users],
+    annotation("ingress.skiff.dev/share-hosts-with", &["Ingress", "Gateway"], &[Users],
         "[Shares hosts](../tasks/ingress.md#host-ownership) with comma-separated namespaces, or `*`"),
     annotation("ingress.skiff.dev/acme", &["Ingress", "Gateway", "ListenerSet", "Secret"], &[Users],
         "`true` requests [certificates](../tasks/ingress.md#acme-certificates). On a Secret, it allows Skiff to \
@@ -256,6 +258,8 @@ const WRITTEN_BY_SKIFF: &[Declaration] = &[
         "The agent serves the [names and addresses](../tasks/compose.md#names-and-addresses) of Compose services"),
     annotation("skiff.dev/applies-ulimits", &["Node"], &[Node, Administrators],
         "The agent applies `skiff.dev/ulimits`"),
+    annotation("skiff.dev/splits-ports", &["Node"], &[Node, Administrators],
+        "The agent of this version serves [single ports](ports.md#who-gets-a-port) of a Service"),
     annotation("skiff.dev/admits-under-pressure", &["Node"], &[Node, Administrators],
         "During a [shortage](nodes.md#shortages), the node takes the pods that no other node can"),
     annotation("skiff.dev/ingress-ports", &["Node"], &[Node, Administrators], "The node's Ingress ports"),

@@ -10,11 +10,13 @@ mod from_nftables;
 mod inbound;
 mod operand;
 mod plan;
+mod restrictions;
 mod rule;
 mod table;
 mod xtables;
 
 pub use inbound::Admission;
+pub use restrictions::Restrictions;
 pub use table::{Enforcement, Scope};
 
 use super::placement::Hook;
@@ -55,6 +57,7 @@ pub struct HostChain {
 #[derive(Debug, Default)]
 pub struct Effects {
     pub bypasses: BTreeSet<Bypass>,
+    pub restrictions: Restrictions,
     /// The input chains of the cluster's first IP family.
     inputs: Vec<Inbound>,
 }
@@ -62,9 +65,14 @@ pub struct Effects {
 impl Effects {
     pub(super) fn of(chains: Vec<HostChain>, scope: &Scope) -> Effects {
         let bypasses = bypasses(&chains, scope);
+        let mut restrictions = Restrictions::default();
+        for chain in &chains {
+            restrictions.add(chain.hook, &chain.steps);
+        }
+
         let family = scope.pods.first().map(|range| Family::of(range.base()));
         let inputs = chains.into_iter().filter(|chain| chain.hook == Hook::Input && Some(chain.family) == family);
-        Effects { bypasses, inputs: inputs.map(|chain| chain.rules).collect() }
+        Effects { bypasses, restrictions, inputs: inputs.map(|chain| chain.rules).collect() }
     }
 
     /// For a TCP port on which the host itself listens. A connection must pass every chain.

@@ -5,12 +5,14 @@ use super::urls::{Publisher, ingress_ports, served_ingresses};
 use crate::cluster::object::{Object, as_kind};
 use crate::cluster::objects::Objects;
 use crate::cluster::workload::Workload;
+use crate::network::table;
 use crate::project::survey::Survey;
 use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{ConfigMap, Ingress, ResourceExt as _, Service, decode};
 use skiff_client::{ResultExt as _, Selector};
 use skiff_compose::{Acme, Conversion, Project, has_sites, is_site};
 use skiff_json::Value;
+use skiff_routes::claims::Claims;
 
 const ACME_SETTINGS: &str = "metadata.name=skiff-acme";
 const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";
@@ -35,7 +37,7 @@ pub async fn acme(objects: &Objects, project: &Project, live: &[Value]) -> anyho
 
 /// Describes each new host whose requests would go elsewhere. A router of Traefik only gets a warning.
 ///
-/// It sees the Ingresses that the user may list. The servers' verdict after the deployment covers the rest.
+/// The Ingresses that the user may list give the most exact message. The servers know the rest.
 pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversion) -> anyhow::Result<Vec<String>> {
     let ingresses = conversion.objects().filter_map(as_kind::<Ingress>);
     let wanted: Vec<_> =
@@ -50,14 +52,21 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
     }
     others.retain(|other| !objects.owns(other) && !other.is_being_deleted());
 
+    let claims =
+        Claims { hosts: wanted.iter().map(|ingress| ingress.host().to_owned()).collect(), ..Claims::default() };
+    let of_servers = table::ask(objects, &claims).await?.unwrap_or_default().hosts;
+
     let mut problems = Vec::new();
-    for ingress in &wanted {
-        let Some(rival) = others.iter().find(|other| takes(other, ingress, &objects.api.namespace)) else { continue };
+    for (index, ingress) in wanted.iter().enumerate() {
+        let rival =
+            others.iter().find(|other| takes(other, ingress, &objects.api.namespace)).map(|rival| holder(rival));
+        let owner =
+            || of_servers.iter().find(|conflict| conflict.index == index).map(|conflict| conflict.holder.clone());
+        let Some(rival) = rival.or_else(owner) else { continue };
         let problem = format!(
-            "{} cannot have the host {}, which is taken by {}; choose another host, or remove it there",
+            "{} cannot have the host {}, which is taken by {rival}; choose another host, or remove it there",
             ingress.service(),
-            ingress.host(),
-            holder(rival)
+            ingress.host()
         );
 
         if service_of_site(ingress).is_some() {
@@ -112,11 +121,11 @@ async fn taken_ports(objects: &Objects, conversion: &Conversion, host: &str) -> 
     });
 
     let others = Publisher::all(&services, &[]);
-    let foreign = others.iter().filter(|other| !objects.owns(other.object) && other.has_them).filter_map(|other| {
+    let foreign = others.iter().filter(|other| !objects.owns(other.object)).filter_map(|other| {
+        let port = other.requested.iter().find(|port| ports.contains(port) && !other.awaited.contains(port))?;
         Some(format!(
-            "the host {host} needs port {}, which is taken by {}; publish another port there, or give that service a \
+            "the host {host} needs port {port}, which is taken by {}; publish another port there, or give that service a \
              host name too",
-            taken_port(other)?,
             holder(other.object)
         ))
     });

@@ -120,7 +120,8 @@ async fn warn_from_events(objects: &Objects) -> failure::Result<()> {
 pub(super) struct Publisher<'a> {
     pub object: &'a dyn Object,
     pub requested: Vec<i32>,
-    pub has_them: bool,
+    /// Those of them that it does not get.
+    pub awaited: Vec<i32>,
 }
 
 impl<'a> Publisher<'a> {
@@ -139,7 +140,8 @@ impl<'a> Publisher<'a> {
 
         let ports = service.ports().iter().filter(|port| is_tcp(port.protocol.as_deref()));
         let requested = ports.map(|port| port.port).collect();
-        Some(Publisher { object: service, requested, has_them: !service.balancers().is_empty() })
+        let awaited = service.awaited_ports().into_iter().filter(|port| is_tcp(port.protocol.as_deref()));
+        Some(Publisher { object: service, requested, awaited: awaited.map(|port| port.port).collect() })
     }
 
     fn of_workload(workload: &'a Workload) -> Option<Publisher<'a>> {
@@ -148,7 +150,7 @@ impl<'a> Publisher<'a> {
         let public = ports.filter(|port| !port.host_ip.as_deref().is_some_and(is_local));
 
         let requested = public.filter_map(|port| port.host_port).collect();
-        (!workload.is_stopped()).then_some(Publisher { object: workload, requested, has_them: true })
+        (!workload.is_stopped()).then_some(Publisher { object: workload, requested, awaited: Vec::new() })
     }
 }
 
@@ -165,13 +167,13 @@ fn conflicts(
     let own_ingresses: Vec<_> = ingresses.iter().filter(|ingress| is_own(*ingress)).cloned().collect();
     let mut warnings = Vec::new();
 
-    for &Publisher { object: publisher, ref requested, has_them } in publishers {
+    for &Publisher { object: publisher, ref requested, ref awaited } in publishers {
         let affected = if is_own(publisher) { ingresses } else { &own_ingresses };
         let holder = format!("{} in the namespace {}", publisher.describe(), publisher.identity().namespace);
 
         for port in requested.iter().filter(|port| ports.contains(port) && !affected.is_empty()) {
             let hosts = hosts(affected);
-            if has_them {
+            if !awaited.contains(port) {
                 warnings.push(format!(
                     "port {port} is taken by {holder}, which gets the requests for {hosts}. Publish another port \
                      there, or give that service a host name under x-skiff"

@@ -16,6 +16,16 @@ pub(super) async fn list_all(context: &Context, group: &str, resource: &str) -> 
     Ok(response.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
 
+pub(super) async fn list_in(
+    context: &Context,
+    group: &str,
+    resource: &str,
+    namespace: &str,
+) -> Result<Vec<Value>, Status> {
+    let response = context.scan(&format!("{}{namespace}/", keys::prefix_of(group, resource))).await?;
+    Ok(response.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
+}
+
 /// The class that is marked as the default: the newest, where there are several.
 async fn default_class_name(
     context: &Context,

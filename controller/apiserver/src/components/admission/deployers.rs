@@ -3,17 +3,23 @@
 //! RBAC cannot express this: the right to create pods includes every ServiceAccount of the namespace, and the right to
 //! exec includes every pod. Templates are checked too, because controllers create their pods.
 
-use super::classes::list_all;
+use super::classes::{list_all, list_in};
 use super::networking::external_ips;
 use super::request::Admission;
+use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::admission::deployer::{self, ALLOWED_EXTERNAL_IPS, GROUP, excess_of_pod, excess_of_secret};
+use jiff::{SignedDuration, Timestamp};
+use skiff_api::Kind;
+use skiff_api::admission::deployer::{self, ALLOWED_EXTERNAL_IPS, GROUP, ROLE, excess_of_pod, excess_of_secret};
 use skiff_api::admission::deployer_fields::{self, first_denied};
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_types::meta;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+
+const PASSING_POD_AGE_MAX: SignedDuration = SignedDuration::from_hours(1);
 
 pub async fn check_write(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
     if object.is_null() || !admission.call.user.is_in(GROUP) {
@@ -47,13 +53,19 @@ async fn excess_priority(admission: &Admission<'_>, pod: &Value) -> Result<Optio
 /// An address that the Service already has may stay.
 async fn foreign_external_ip(admission: &Admission<'_>, service: &Value) -> Result<Option<String>, Status> {
     let old = admission.old.map(external_ips).unwrap_or_default();
-    let added = &external_ips(service) - &old;
+    excess_external_ip(&admission.chain.context, admission.call.key_namespace(), &external_ips(service) - &old).await
+}
+
+async fn excess_external_ip(
+    context: &Context,
+    namespace: &str,
+    added: BTreeSet<IpAddr>,
+) -> Result<Option<String>, Status> {
     if added.is_empty() {
         return Ok(None);
     }
 
-    let context = &admission.chain.context;
-    let key = keys::object_of("", "namespaces", "", admission.call.key_namespace());
+    let key = keys::object_of("", "namespaces", "", namespace);
     let namespace = context.read_key(&key, Consistency::Linearizable).await?.map(|stored| stored.decode());
     let allowed = namespace.as_ref().and_then(|namespace| meta::annotation(namespace, ALLOWED_EXTERNAL_IPS));
 
@@ -62,6 +74,68 @@ async fn foreign_external_ip(admission: &Admission<'_>, service: &Value) -> Resu
     let of_nodes: Vec<IpAddr> = addresses.filter_map(|entry| meta::str_at(entry, &["address"]).parse().ok()).collect();
 
     Ok(added.into_iter().find_map(|ip| deployer::excess_external_ip(ip, &of_nodes, allowed.unwrap_or_default())))
+}
+
+/// A stored object that its namespace's credentials could not create.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Excess {
+    pub namespace: String,
+    /// Such as `deployments/web`.
+    pub object: String,
+    /// It completes "it".
+    pub reason: String,
+}
+
+/// Finds the objects that reach beyond a namespace with credentials by their priority, their addresses or their fields.
+/// An earlier release admitted those, and they keep running.
+pub async fn stored_excesses(context: &Context) -> Result<Vec<Excess>, Status> {
+    if list_in(context, "", "serviceaccounts", deployer::NAMESPACE).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let bindings = list_all(context, "rbac.authorization.k8s.io", "rolebindings").await?;
+    let namespaces = bindings.iter().filter(|binding| binding["roleRef"]["name"] == ROLE).map(meta::namespace);
+    let classes = list_all(context, "scheduling.k8s.io", "priorityclasses").await?;
+    let classes = Vec::from_iter(&classes);
+
+    let kinds = context.kinds();
+    let mut found = Vec::new();
+    for namespace in BTreeSet::from_iter(namespaces) {
+        for kind in kinds.served().iter().filter(|kind| is_checked_when_stored(kind)) {
+            let objects = list_in(context, &kind.group, &kind.plural, namespace).await?;
+
+            for object in objects.iter().filter(|object| !has_controller(object) && !is_passing_pod(object)) {
+                let pod = kind.rules.pod_template().and_then(|path| meta::at(object, path)).unwrap_or(object);
+                let reason = excess_external_ip(context, namespace, external_ips(object)).await?;
+                let reason = reason.or_else(|| deployer::excess_priority(pod, &classes));
+                let reason = reason.or_else(|| Some(format!("sets {}", first_denied(kind.schema()?, object)?)));
+
+                let object = format!("{}/{}", kind.plural, meta::name(object));
+                found.extend(reason.map(|reason| Excess { namespace: namespace.into(), object, reason }));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn is_checked_when_stored(kind: &Kind) -> bool {
+    let runs_pods = kind.is("", "Pod") || kind.rules.pod_template().is_some();
+    (runs_pods || kind.is("", "Service")) && kind.schema().is_some_and(deployer_fields::is_listed)
+}
+
+/// An administrator's commands, such as a restore, run short pods with more rights.
+fn is_passing_pod(object: &Value) -> bool {
+    let created = meta::str_at(object, &["metadata", "creationTimestamp"]).parse::<Timestamp>();
+    let is_young = created.is_ok_and(|created| Timestamp::now().duration_since(created) < PASSING_POD_AGE_MAX);
+    let has_finished = matches!(meta::str_at(object, &["status", "phase"]), "Succeeded" | "Failed");
+    object["kind"] == "Pod" && (is_young || has_finished)
+}
+
+/// Its owner is reported in its place.
+fn has_controller(object: &Value) -> bool {
+    let owners = meta::list_at(object, &["metadata", "ownerReferences"]);
+    let is_workload = |owner: &Value| matches!(meta::str_at(owner, &["apiVersion"]), "apps/v1" | "batch/v1");
+    object["kind"] != "Service" && owners.iter().any(|owner| owner["controller"] == true && is_workload(owner))
 }
 
 /// Checks exec, attach and port-forward.

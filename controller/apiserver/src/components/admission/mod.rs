@@ -8,7 +8,7 @@ mod authorizer;
 mod certificates;
 mod chain;
 mod classes;
-mod deployers;
+pub mod deployers;
 mod escalation;
 pub mod host_claims;
 pub mod key_writers;
@@ -27,6 +27,8 @@ mod pod_secrets;
 mod pod_security;
 pub mod policy;
 pub mod policy_cache;
+mod pool_shares;
+mod published_ports;
 pub mod quota;
 mod request;
 mod resize;
@@ -170,6 +172,8 @@ impl Admission<'_> {
         classes::overhead(self, object).await?;
         resize::check(self, object).await?;
         networking::check(self, object).await?;
+        pool_shares::check(self, object).await?;
+        published_ports::check(self, object).await?;
         certificates::check(self, object).await?;
         escalation::check_escalation(self, object).await
     }

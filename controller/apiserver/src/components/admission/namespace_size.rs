@@ -4,7 +4,7 @@
 //! that allowance. Several servers and concurrent writes can therefore exceed a bound a little.
 
 use super::allowances::{Amount, Measurement};
-use super::classes::list_all;
+use super::classes::{list_all, list_in};
 use super::{Admission, Operation};
 use crate::components::auth::user::MASTERS;
 use crate::context::Context;
@@ -134,9 +134,7 @@ fn pods_at_once(workload: &Value) -> usize {
 }
 
 async fn limit(context: &Context, namespace: &str) -> Result<Amount, Status> {
-    let quotas = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
-    let quotas: Vec<Value> = quotas.kvs.iter().filter_map(|pair| skiff_json::from_slice(&pair.value).ok()).collect();
-
+    let quotas = list_in(context, "", "resourcequotas", namespace).await?;
     Ok(limit_with(&list_all(context, "", "nodes").await?, &quotas))
 }
 

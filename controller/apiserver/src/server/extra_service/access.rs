@@ -1,5 +1,6 @@
 //! What extra services need from the API server besides its objects.
 
+use crate::components::admission::deployers::{Excess, stored_excesses};
 use crate::outbound::dialer::DialTarget;
 use crate::outbound::relay;
 use crate::server::ApiServer;
@@ -18,6 +19,11 @@ impl ApiServer {
     pub async fn request_node(&self, node: &str, request: Request<Body>) -> Result<Response, Status> {
         let connection = self.state.dialer.dial(&DialTarget::Node { name: node.into() }).await?;
         relay::exchange(connection, request).await.map_err(Status::service_unavailable)
+    }
+
+    /// The stored objects that the credentials of their namespaces could not create.
+    pub async fn beyond_credentials(&self) -> Result<Vec<Excess>, Status> {
+        stored_excesses(&self.state.context).await
     }
 
     /// A namespace, and the revision that created it. The read is linearizable.

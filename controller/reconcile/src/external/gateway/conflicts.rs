@@ -3,6 +3,8 @@
 //! The older listener wins, and no other namespace gets a host that it covers, except through ListenerSets. Listeners
 //! that were added to one object together have no order, so all that conflict are rejected, as the reference requires.
 
+use super::super::ports::all_nodes_split_ports;
+use super::super::sites::has_address;
 use super::listeners::Gateway;
 use super::references::parent;
 use super::verdict::{Fault, claim_times};
@@ -12,10 +14,50 @@ use skiff_routing::{Listener, Socket, Transport};
 use skiff_types::meta::list_at;
 use skiff_view::{Document, Key, View};
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// Each port is a socket on every node.
 const PORTS_MAX: usize = 256;
+/// The ports that one namespace may be the first to open. A listener that is already accepted keeps its port.
+const PORTS_PER_NAMESPACE_MAX: usize = PORTS_MAX / 2;
+
+/// The addresses on which a Gateway listens.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope<'v> {
+    AllNodes,
+    Nodes(BTreeSet<&'v str>),
+    /// Those of this Gateway alone.
+    Dedicated(String),
+}
+
+impl<'v> Scope<'v> {
+    fn of(view: &'v View, gateway: &Gateway<'_>) -> Scope<'v> {
+        if let Some(name) = gateway.dedicated() {
+            return Scope::Dedicated(name);
+        }
+
+        let nodes_at = |ip: &IpAddr| -> Vec<_> {
+            let nodes = view.nodes.iter().filter(|(_, node)| has_address(node, &ip.to_string()));
+            nodes.map(|(key, _)| key.name.as_str()).collect()
+        };
+        let by_address: Vec<_> = gateway.settings.addresses.iter().map(nodes_at).collect();
+
+        // Any server can hold the virtual IP. COMPAT(0.5): those agents would merge the routes of two such Gateways.
+        if by_address.is_empty() || by_address.iter().any(Vec::is_empty) || !all_nodes_split_ports(view) {
+            return Scope::AllNodes;
+        }
+        Scope::Nodes(by_address.into_iter().flatten().collect())
+    }
+
+    fn overlaps(&self, other: &Scope<'v>) -> bool {
+        match (self, other) {
+            (Scope::Dedicated(_), _) | (_, Scope::Dedicated(_)) => self == other,
+            (Scope::Nodes(own), Scope::Nodes(others)) => !own.is_disjoint(others),
+            _ => true,
+        }
+    }
+}
 
 /// The object that has a listener, and its Gateway.
 #[derive(Clone, Copy)]
@@ -48,8 +90,10 @@ struct Rank {
 
 struct Grants<'v> {
     view: &'v View,
-    /// The inner key is [`Gateway::dedicated`].
-    ports: BTreeMap<Socket, BTreeMap<Option<String>, PortOwners<'v>>>,
+    ports: BTreeMap<Socket, BTreeMap<Scope<'v>, PortOwners<'v>>>,
+    /// The ports of the accepted listeners and of those granted since, and how many each namespace was first to open.
+    opened: BTreeSet<Socket>,
+    opened_by: BTreeMap<&'v str, usize>,
     /// When a route to each Gateway first named each host.
     routed_hosts: OnceCell<BTreeMap<Key, BTreeMap<&'v str, i64>>>,
 }
@@ -65,7 +109,19 @@ pub fn resolve<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) {
         }
     }
 
-    let mut grants = Grants { view, ports: BTreeMap::new(), routed_hosts: OnceCell::new() };
+    let mut grants = Grants {
+        view,
+        ports: BTreeMap::new(),
+        opened: BTreeSet::new(),
+        opened_by: BTreeMap::new(),
+        routed_hosts: OnceCell::new(),
+    };
+    for (rank, candidates) in ranks.iter().filter(|(rank, _)| !rank.is_new) {
+        for (_, listener) in candidates {
+            grants.open(listener.socket(), gateways[rank.gateway_index].object);
+        }
+    }
+
     for (rank, candidates) in ranks {
         grants.admit(&mut gateways[rank.gateway_index], candidates);
     }
@@ -75,12 +131,13 @@ impl<'v> Grants<'v> {
     /// Grants or rejects the listeners of one rank.
     fn admit(&mut self, gateway: &mut Gateway<'v>, candidates: Vec<(usize, Listener)>) {
         let claimant = Owner { object: gateway.object, gateway: gateway.gateway };
-        let scope = gateway.dedicated();
+        let scope = Scope::of(self.view, gateway);
 
         let mut remaining = Vec::new();
         for (index, candidate) in candidates {
-            let port = self.ports.get(&candidate.socket()).and_then(|scopes| scopes.get(&scope));
-            match port.and_then(|port| self.conflict_with_older(port, claimant, &candidate)) {
+            let scopes = self.ports.get(&candidate.socket()).into_iter().flatten();
+            let mut ports = scopes.filter(|(other, _)| other.overlaps(&scope));
+            match ports.find_map(|(_, port)| self.conflict_with_older(port, claimant, &candidate)) {
                 Some((conflict, owner)) => {
                     gateway.listeners[index].is_displaced = !std::ptr::eq(owner.gateway, claimant.gateway);
                     gateway.listeners[index].reject(conflict.fault(owner, claimant, candidate.socket()));
@@ -94,16 +151,35 @@ impl<'v> Grants<'v> {
             let mut siblings = remaining.iter().filter(|(other, _)| other != index);
             if let Some(conflict) = siblings.find_map(|(_, sibling)| Conflict::between(sibling, candidate)) {
                 gateway.listeners[*index].reject(conflict.fault(claimant, claimant, socket));
-            } else if self.ports.len() >= PORTS_MAX && !self.ports.contains_key(&socket) {
-                let message = format!("Gateways already use the maximum of {PORTS_MAX} ports; share one of them");
+            } else if let Some(message) = self.shortage(socket, claimant.object) {
                 gateway.listeners[*index].reject(Fault { reason: "PortUnavailable", message });
             } else {
+                self.open(socket, claimant.object);
                 let unused =
                     PortOwners { transport: candidate.protocol.transport(), first: claimant, hosts: BTreeMap::new() };
                 let port = self.ports.entry(socket).or_default().entry(scope.clone()).or_insert(unused);
                 port.hosts.insert(candidate.host.clone(), claimant);
             }
         }
+    }
+
+    fn open(&mut self, socket: Socket, object: &'v Document) {
+        if self.opened.insert(socket) {
+            *self.opened_by.entry(namespace(object)).or_default() += 1;
+        }
+    }
+
+    /// Why `object` may not open a further port.
+    fn shortage(&self, socket: Socket, object: &Document) -> Option<String> {
+        if self.ports.len() >= PORTS_MAX && !self.ports.contains_key(&socket) {
+            return Some(format!("Gateways already use the maximum of {PORTS_MAX} ports; share one of them"));
+        }
+
+        let has_its_share =
+            self.opened_by.get(namespace(object)).is_some_and(|count| *count >= PORTS_PER_NAMESPACE_MAX);
+        (has_its_share && !self.opened.contains(&socket)).then(|| {
+            format!("this namespace's Gateways already use their {PORTS_PER_NAMESPACE_MAX} ports; share one of them")
+        })
     }
 
     fn conflict_with_older(

@@ -3,7 +3,7 @@
 //! A ListenerSet is evaluated as a Gateway with its parent's settings. Its age is its own, capped at its parent's, so
 //! attaching to an old Gateway gives no precedence.
 
-use super::super::ports::gateway_conflicts;
+use super::super::ports::PortTable;
 use super::conflicts;
 use super::listeners::{self, Gateway};
 use super::references::{Referrer, parent};
@@ -43,11 +43,11 @@ pub fn all(view: &View) -> Vec<Gateway<'_>> {
     gateways.extend(served.into_values());
     gateways.sort_by_cached_key(|gateway| (gateway.since(), gateway.is_set(), since(gateway.object)));
 
-    let port_conflict = gateway_conflicts(view);
+    let ports = PortTable::established(view);
     for gateway in &mut gateways {
         let object = gateway.object;
         let specs = list_at(&object.json, &["spec", "listeners"]);
-        gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &port_conflict)).collect();
+        gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &ports)).collect();
     }
 
     conflicts::resolve(view, &mut gateways);

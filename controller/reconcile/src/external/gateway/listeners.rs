@@ -1,6 +1,6 @@
 //! Gateways and their listeners, and the validation of each listener in isolation.
 
-use super::super::ports::PortConflict;
+use super::super::ports::PortTable;
 use super::references::Referrer;
 use super::reservations::{self, Reservation};
 use super::settings::{ClientValidation, GatewaySettings};
@@ -8,7 +8,7 @@ use super::verdict::{Fault, GROUP, Verdict, claim_times, fault, read, since, uns
 use serde::Deserialize;
 use skiff_json::{Map, Value};
 use skiff_routing::ownership::listener_claim;
-use skiff_routing::{self as routing, Protocol, Socket};
+use skiff_routing::{self as routing, Protocol};
 use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, View};
 use std::net::IpAddr;
@@ -133,12 +133,7 @@ fn protocol(spec: &Value) -> (Verdict<Protocol>, Vec<&'static str>) {
 }
 
 /// Validates a listener in isolation.
-pub fn evaluate<'v>(
-    view: &View,
-    gateway: &Gateway<'_>,
-    spec: &'v Value,
-    port_conflict: &dyn Fn(Socket) -> Option<PortConflict>,
-) -> Listener<'v> {
+pub fn evaluate<'v>(view: &View, gateway: &Gateway<'_>, spec: &'v Value, ports: &PortTable<'_>) -> Listener<'v> {
     let (protocol, mut kinds) = protocol(spec);
     let mut client_rejection = None;
 
@@ -174,7 +169,8 @@ pub fn evaluate<'v>(
         let clients = clients.and_then(ClientValidation::required_cas);
 
         // This comes last, so that the references are checked in any case.
-        if let Some(conflict) = port_conflict(protocol.transport().socket(port)) {
+        if let Some(conflict) = ports.gateway_conflict(protocol.transport().socket(port)) {
+            let conflict = conflict.shown_in(&referrer.key.namespace);
             return fault("PortUnavailable", format!("{conflict}; choose another"));
         }
 

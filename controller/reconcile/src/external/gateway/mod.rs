@@ -8,6 +8,7 @@ mod backends;
 mod conflicts;
 mod filters;
 mod gateways;
+pub(super) mod hosts;
 mod listeners;
 mod matches;
 pub(super) mod policies;
@@ -32,7 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Evaluates Skiff's Gateways and their ListenerSets, oldest first, and all routes.
 pub(super) fn evaluate(view: &View) -> (Vec<Gateway<'_>>, Vec<Route<'_>>) {
     let mut gateways = gateways::all(view);
-    let routes = routes::all(view, &mut gateways);
+    let mut routes = routes::all(view, &mut gateways);
+    hosts::withhold_foreign(view, &gateways, &mut routes);
     (gateways, routes)
 }
 
@@ -130,7 +132,8 @@ pub fn is_affected_by(view: &View, change: &Change) -> bool {
     match (change.resource.group.as_str(), change.resource.plural.as_str()) {
         (GROUP, _) => true,
         _ if view.gateways.is_empty() => false,
-        ("", "services" | "namespaces") => true,
+        ("", "services" | "namespaces") | ("networking.k8s.io", "ingresses" | "ingressclasses") => true,
+        ("", "nodes") => view.gateways.values().any(|gateway| !gateway.json["spec"]["addresses"].is_null()),
         ("", "secrets" | "configmaps") => {
             let referrers = view.gateways.values().chain(view.listener_sets.values());
             referrers

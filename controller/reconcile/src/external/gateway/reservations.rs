@@ -31,8 +31,7 @@ impl Reservation<'_> {
 }
 
 pub fn key(gateway: &Document, is_ipv6: bool) -> Key {
-    let family = if is_ipv6 { "ipv6" } else { "ipv4" };
-    Key::new(NAMESPACE, format!("gateway-{}-{family}", gateway.identity.uid))
+    Key::new(NAMESPACE, skiff_objects::ingress::reservation_name(&gateway.identity.uid, is_ipv6))
 }
 
 pub fn of<'v>(view: &'v View, gateway: &Document) -> Vec<Reservation<'v>> {

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const ENTRIES_MAX: usize = 8192;
 
 pub struct Route<'v> {
+    pub kind: &'static str,
     pub object: &'v Document,
     /// Its references to Skiff's Gateways, and whether each accepts it.
     pub parents: Vec<(&'v Value, Verdict)>,
@@ -24,6 +25,8 @@ pub struct Route<'v> {
     /// The Gateways that serve it, directly or through ListenerSets, and the Services whose policies apply.
     pub gateways: BTreeSet<&'v Key>,
     pub services: BTreeSet<Key>,
+    /// Its hosts that are not served, each with the namespace that owns it.
+    pub foreign_hosts: BTreeMap<String, String>,
 }
 
 /// Evaluates all routes and updates the listeners' attached counts.
@@ -57,12 +60,14 @@ fn route<'v>(
     let spec = &object.json["spec"];
     let mut attached = BTreeMap::new();
     let mut route = Route {
+        kind: referrer.kind,
         object,
         parents: Vec::new(),
         resolved: Ok(()),
         served: None,
         gateways: BTreeSet::new(),
         services: BTreeSet::new(),
+        foreign_hosts: BTreeMap::new(),
     };
 
     for parent in list_at(spec, &["parentRefs"]) {
@@ -183,6 +188,7 @@ fn attach(
             port: listener.port,
             is_udp: listener.socket().is_udp,
             listener_host: listener.host.clone(),
+            addresses: listener.addresses.clone(),
             hosts: intersect_hosts(&listener.host, hostnames),
             claimed_at: BTreeMap::new(),
         };
