@@ -13,6 +13,10 @@ import pytest
 from harness import bench as machines
 from harness import rest, tools, usage
 
+# Outside test files, pytest shows the values of a failed `assert` only in registered modules. The rest of the harness
+# is left out, so that messages such as the timeout of `wait_until` stay as they are written.
+pytest.register_assert_rewrite("harness.compose")
+
 LONG_TIMEOUT_SECONDS = 1500
 
 _benches = []

@@ -4,9 +4,9 @@ import json
 import re
 from pathlib import Path
 
-from backups.test_restore_live import in_namespace
-from deploys.test_compose_lifecycle import Project, service
 from harness.bench import Cluster, wait_until, web_pod, workload
+from harness.compose import Project, service
+from harness.tenants import in_namespace
 from volumes.test_volumes import claim
 
 BACKUP = "/var/lib/backup.tar.gz"

@@ -7,8 +7,8 @@ from functools import partial
 
 from backups import mock_bucket
 from backups.test_backup import replace
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import BINARY, Cluster, wait_until
+from harness.compose import IDLE, Project, service
 
 DATA = "/var/lib/shop/data"
 CACHE = "/var/lib/shop/cache"

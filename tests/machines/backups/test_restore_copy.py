@@ -5,10 +5,11 @@ import json
 
 import pytest
 
-from backups.test_restore_live import FILE, in_namespace, reads, restore
-from deploys.test_compose_lifecycle import IDLE, Project, service
+from backups.test_restore_live import FILE, reads, restore
 from harness import bench as manifests
 from harness.bench import IMAGE, Cluster, http_get, network_of, wait_until, web_pod, workload
+from harness.compose import IDLE, Project, service
+from harness.tenants import in_namespace
 from volumes.test_volumes import rejected
 
 COPY = (FILE, "--namespace=shop", "--name=staging")

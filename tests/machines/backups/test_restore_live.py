@@ -6,6 +6,7 @@ import pytest
 
 from backups.test_backup_incremental import FLAGS, directory, fill, take
 from harness.bench import BINARY, IMAGE, Cluster, service, wait_until, web_pod, workload
+from harness.tenants import in_namespace
 from harness.tools import require_variable
 from volumes.test_volumes import (
     FINGERPRINT,
@@ -44,10 +45,6 @@ def reads(cluster, pod, path, namespace="default"):
     return wait_until(
         f"{pod} reads {path}", lambda: cluster.kubectl("exec", "-n", namespace, pod, "--", "cat", path)
     ).stdout
-
-
-def in_namespace(namespace, *objects):
-    return [{**item, "metadata": {**item["metadata"], "namespace": namespace}} for item in objects]
 
 
 @pytest.mark.parametrize("kind", ["incremental", pytest.param("file", marks=pytest.mark.long)])

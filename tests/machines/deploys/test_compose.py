@@ -1,7 +1,6 @@
 """`skiff compose` on a cluster: a project of small services, and WordPress with MariaDB."""
 
 import http.client
-import json
 import os
 import re
 import shutil
@@ -9,7 +8,8 @@ import shutil
 import pytest
 
 from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, ROOT, Cluster, http_get, kept_open, network_of, wait_until
-from manual.test_docs import wordpress_build_cache
+from harness.build_cache import wordpress_build_cache
+from harness.compose_files import Project
 
 SHOP = """\
 services:
@@ -83,26 +83,6 @@ RUN install -d -o mysql /run/secrets/databases
 USER mysql
 ENTRYPOINT ["sh", "-c", "printf %s $MYSQL_PASSWORD >/run/secrets/databases/$MYSQL_USER; exec start.sh"]
 """
-
-
-class Project:
-    """Runs `skiff compose` on the first server, in a folder with these files."""
-
-    def __init__(self, cluster, name, files):
-        self.machine, self.dir = cluster.servers[0], cluster.bench.dir / name
-        self.dir.mkdir()
-        for path, text in files.items():
-            (self.dir / path).write_text(text.replace("IMAGE", IMAGE))
-
-    def __call__(self, *arguments, **options):
-        return self.machine.run("env", "-C", self.dir, BINARY, "compose", *arguments, timeout=300, **options)
-
-    def pods(self, service):
-        return json.loads(self("ps", "-o", "json", service).stdout)
-
-    def address(self, service):
-        host, port = self.pods(service)[0]["ports"][0].split("->")[0].split(":")
-        return host, int(port)
 
 
 @pytest.mark.long

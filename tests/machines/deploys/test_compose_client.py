@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from deploys.test_compose_lifecycle import Project, service
 from harness.bench import CLIENT, IMAGE, Cluster
+from harness.compose import Project, service
 
 pytestmark = pytest.mark.long
 

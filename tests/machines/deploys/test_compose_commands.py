@@ -7,9 +7,9 @@ from signal import SIGINT
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, SERVE, Project, service
-from deploys.test_compose_sites import as_tenant
 from harness.bench import BINARY, ENVIRONMENT, IMAGE, Cluster, http_get, network_of, wait_until
+from harness.compose import IDLE, SERVE, Project, service
+from harness.tenants import as_tenant
 
 pytestmark = pytest.mark.long
 

@@ -4,17 +4,11 @@ import pytest
 
 from backups.test_restore_copy import COPY, back_up, in_copy
 from backups.test_restore_live import restore
-from deploys.test_compose_lifecycle import IDLE, build, service
-from deploys.test_compose_updates import items, project_on_laptop, wait_until_all_listen
 from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, build, service
+from harness.compose_updates import SERVE, START_FIRST, app, items, project_on_laptop, wait_until_all_listen
 
 HOST = "shop.example"
-START_FIRST = {"update_config": {"order": "start-first"}}
-SERVE = f"echo $$V >/tmp/index.html; httpd -p 80 -h /tmp; {IDLE}"
-
-
-def app(version, script=IDLE, **keys):
-    return service(script, **{"environment": {"V": version}, "volumes": ["uploads:/uploads"], **keys})
 
 
 def web(version, script=SERVE, **keys):

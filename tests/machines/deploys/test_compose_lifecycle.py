@@ -11,58 +11,10 @@ import threading
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, IMAGE, PATIENT_SECONDS, Cluster, http_get, network_of, wait_until
+from harness.bench import GATEWAY, PATIENT_SECONDS, Cluster, http_get, network_of, wait_until
+from harness.compose import IDLE, SERVE, Project, build, service
 from harness.storage import StorageCluster
 from harness.tools import require_variable
-
-IDLE = "trap exit TERM; sleep 9999 & wait"
-SERVE = f"echo -n hello >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE}"
-
-
-def service(script=IDLE, **keys):
-    return {"image": IMAGE, "command": ["sh", "-c", script], **keys}
-
-
-class Project:
-    """Runs `skiff compose` in a folder: on the first server, or with `machine=bench` on a workstation."""
-
-    def __init__(self, cluster, name, services, machine=None, **top):
-        self.machine = machine or cluster.servers[0]
-        self.kubeconfig = cluster.kubeconfig
-        self.services = services
-        self.top = top
-        self.dir = cluster.bench.dir / name
-        self.dir.mkdir()
-
-    def __call__(self, *arguments, binary=BINARY, **options):
-        self.write("compose.yaml", json.dumps({"services": self.services, **self.top}))
-        command = ("env", "-C", self.dir, binary, "compose", f"--kubeconfig={self.kubeconfig}")
-        return self.machine.run(*command, *arguments, **options)
-
-    def write(self, path, text):
-        (self.dir / path).parent.mkdir(parents=True, exist_ok=True)
-        (self.dir / path).write_text(text)
-
-    def sh(self, name, script):
-        return self("exec", name, "sh", "-c", script).stdout.strip()
-
-    def rows(self, *names):
-        return [row for row in json.loads(self("ps", "-o", "json", *names).stdout) if row["status"] != "Terminating"]
-
-    def rejected(self, *arguments):
-        """The error of a command that must leave every pod alone."""
-        before = self.rows()
-        done = self(*arguments, check=False)
-        assert done.returncode != 0
-        assert self.rows() == before
-        return done.stderr
-
-
-def build(cluster, tag, lines):
-    folder = cluster.bench.dir / "image"
-    folder.mkdir(exist_ok=True)
-    (folder / "Dockerfile").write_text(f"FROM {IMAGE}\n{lines}\n")
-    cluster.servers[0].skiff("build", "--push", "-t", tag, folder)
 
 
 def test_bind_mounts_keep_their_data(bench):

@@ -8,8 +8,8 @@ import threading
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, Project, service
 from harness.tools import require_variable
 
 pytestmark = pytest.mark.long

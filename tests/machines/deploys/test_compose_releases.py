@@ -13,8 +13,8 @@ import time
 import pytest
 
 from backups.test_backup import replace, use_server
-from deploys.test_compose_lifecycle import Project, service
 from harness.bench import GATEWAY, Cluster, wait_until
+from harness.compose import Project, service
 from harness.docker_hub import PORT as HUB_PORT
 from harness.docker_hub import docker_hub
 from harness.releases import ReleasedProject, Version

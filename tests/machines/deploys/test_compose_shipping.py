@@ -9,8 +9,8 @@ import subprocess
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, SERVE, Project, service
 from harness.bench import BINARY, ENVIRONMENT, IMAGE, Cluster, http_get, network_of, wait_until
+from harness.compose import IDLE, SERVE, Project, service
 from harness.workstation import Laptop
 
 

@@ -4,18 +4,12 @@ import json
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import GATEWAY, PATIENT_SECONDS, SUBNET, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, Project, service, site
+from harness.tenants import as_tenant
 from harness.tools import require_programs
 
 pytestmark = pytest.mark.long
-
-HEALTHCHECK = {"test": "wget -qO- http://127.0.0.1:8080", "interval": "1s", "timeout": "10s", "retries": 60}
-
-
-def site(text, host="shop.example", **settings):
-    script = f"echo {text} >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE}"
-    return service(script, expose=[8080], healthcheck=HEALTHCHECK, **{"x-skiff": {"host": host, **settings}})
 
 
 def page(machine, host="shop.example"):
@@ -26,15 +20,6 @@ def page(machine, host="shop.example"):
 def ingresses(cluster, namespace):
     found = cluster.get(f"/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses")["items"]
     return [ingress["metadata"]["name"] for ingress in found]
-
-
-def as_tenant(cluster, project, namespace):
-    cluster.kubectl("create", "namespace", namespace)
-    cluster.kubectl("-n", namespace, "create", "rolebinding", "ann", "--clusterrole=edit", "--user=ann")
-    config = json.loads(cluster.kubectl("config", "view", "--raw", "-o", "json").stdout)
-    config["users"][0]["user"]["as"] = "ann"
-    project.write("kubeconfig", json.dumps(config))
-    project.kubeconfig = project.dir / "kubeconfig"
 
 
 def test_a_site_follows_its_releases(bench):

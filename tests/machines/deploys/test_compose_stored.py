@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import Cluster, wait_until
+from harness.compose import IDLE, Project, service
 
 
 @pytest.fixture(scope="module")

@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import BINARY, IMAGE, KUBECTL, Cluster, wait_until, workload
+from harness.compose import IDLE, Project, service
 from harness.private_registry import HOST, PrivateRegistry
 from harness.workstation import Laptop
 

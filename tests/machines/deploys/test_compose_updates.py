@@ -2,9 +2,9 @@
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, build, service
-from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, listens, network_of, wait_until
-from harness.workstation import Laptop
+from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, build, service
+from harness.compose_updates import items, project_on_laptop, wait_until_all_listen
 
 pytestmark = pytest.mark.long
 
@@ -14,21 +14,6 @@ PORT = 8099
 def server(text, address=8080, **keys):
     script = f"sleep 2; echo {text} >/tmp/index.html; httpd -p {address} -h /tmp; {IDLE}"
     return service(script, restart="always", stop_grace_period="1s", **keys)
-
-
-def project_on_laptop(cluster, services, **top):
-    laptop = Laptop(cluster.bench).log_in(cluster)
-    project = Project(cluster, "shop", services, laptop, **top)
-    project.kubeconfig = laptop.kubeconfig
-    return project
-
-
-def items(cluster, plural):
-    return cluster.get(f"/api/v1/namespaces/shop/{plural}")["items"]
-
-
-def wait_until_all_listen(cluster):
-    wait_until("every service listens", lambda: all(map(listens, items(cluster, "pods"))))
 
 
 @pytest.mark.timeout(600)

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from deploys.test_compose import Project
 from harness.bench import (
     BINARY,
     IMAGE,
@@ -18,6 +17,7 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.compose_files import Project
 from harness.tools import require_variable
 
 ROLLBACK = "skiff.dev/rollback-on-failure"

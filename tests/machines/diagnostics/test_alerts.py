@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from diagnostics.test_bundle import bundle
-from diagnostics.test_timeline import tenant_kubeconfig
 from harness.bench import BINARY, GATEWAY, Cluster, service, wait_until, web_pod, workload
 from harness.faulty_machine import FaultyMachine
 from harness.receiver import JSON_PATH, SECRET, Receiver
+from harness.tenants import tenant_kubeconfig
 from harness.tools import require_variable
 from upgrades import test_upgrade_command
 

@@ -8,6 +8,7 @@ import signal
 import pytest
 
 from harness.bench import BINARY, IMAGE, Cluster, Traffic, http_get, network_of, service, wait_until, web_pod, workload
+from harness.tenants import tenant_kubeconfig
 
 pytestmark = pytest.mark.long
 
@@ -53,20 +54,6 @@ def ingress_traffic(cluster):
 def failover_of_a1(cluster, condition=lambda _: True, server=None):
     found = [one for one in incidents(cluster, "failover", server) if one["name"] == "a1"]
     return found[0] if found and condition(found[0]) else None
-
-
-def tenant_kubeconfig(cluster, namespace):
-    """The kubeconfig of a ServiceAccount that may view one namespace."""
-    cluster.kubectl("-n", namespace, "create", "serviceaccount", "viewer")
-    cluster.kubectl(
-        "-n", namespace, "create", "rolebinding", "viewer", "--clusterrole=view", f"--serviceaccount={namespace}:viewer"
-    )
-    config = json.loads(cluster.kubectl("config", "view", "--raw", "-o", "json").stdout)
-    config["users"][0]["user"] = {"token": cluster.kubectl("-n", namespace, "create", "token", "viewer").stdout.strip()}
-    config["contexts"][0]["context"]["namespace"] = namespace
-    path = cluster.bench.dir / f"{namespace}.kubeconfig"
-    path.write_text(json.dumps(config))
-    return path
 
 
 @contextlib.contextmanager

@@ -4,8 +4,8 @@ import json
 import subprocess
 from typing import NamedTuple
 
-from deploys.test_compose_lifecycle import Project
 from harness.bench import BINARY, IMAGE, wait_until
+from harness.compose import Project
 
 MARK = "release-of"
 IDLE = "trap exit TERM; sleep 9999 & wait"

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from harness.bench import BINARY, KUBECTL, ROOT, Traffic, http_get, run, wait_until
+from harness.build_cache import wordpress_build_cache
 from harness.systemd_machine import SystemdMachine
 from harness.tools import require_programs
 from installation.test_install import join_flags, main_pid, state, status
-from manual.test_docs import wordpress_build_cache
 from upgrades.test_upgrade_command import release_of, running
 
 pytestmark = pytest.mark.long

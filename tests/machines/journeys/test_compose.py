@@ -1,7 +1,7 @@
 """A Compose project on its second day: edits, a failed deploy and `down` keep its data and its other services."""
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, Project, service
 from harness.providers import Bind, on
 from harness.workstation import Laptop
 

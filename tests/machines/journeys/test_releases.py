@@ -2,8 +2,8 @@
 
 import signal
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.compose import IDLE, Project, service
 from harness.releases import ReleasedProject, Version
 from harness.workstation import Laptop
 

@@ -2,9 +2,9 @@
 
 import json
 
-from diagnostics.test_timeline import tenant_kubeconfig
 from diagnostics.verdict_faults import firewall, needs_secret, site
 from harness.bench import Cluster, wait_until, web_pod, workload
+from harness.tenants import tenant_kubeconfig
 from harness.workstation import Laptop
 
 SERVICE = "/api/v1/namespaces/default/services/web"

@@ -9,10 +9,11 @@ import re
 
 import pytest
 
-from harness.bench import BINARY, KUBECTL, ROOT, locked, run
+from harness.bench import BINARY, KUBECTL, ROOT, run
+from harness.build_cache import wordpress_build_cache
 from harness.docker_hub import USE_AS_MIRROR, docker_hub
 from harness.manual import PAGES, TIMEOUT_SECONDS, blocks
-from harness.tools import require_programs, require_variable
+from harness.tools import require_programs
 
 pytestmark = pytest.mark.long
 
@@ -40,26 +41,6 @@ TASK_CLUSTER = """
 skiff up --servers 1 --agents 2
 export KUBECONFIG=/var/lib/skiff/local/kubeconfig
 """
-
-
-def wordpress_build_cache():
-    """Returns commands that mount a build cache, in place of Debian's image and package mirror.
-
-    The cache is shared with the WordPress scenario. Filling it needs the Debian mirror, so that happens outside the
-    machine, and only after a Dockerfile has changed.
-    """
-    debian = require_variable("SKIFF_DEBIAN")
-    build = (BINARY, "build", "--quiet", f"--data-dir={debian}/builds", "--tag")
-    with locked(debian):
-        run(*build, "debian:bookworm-slim", f"{debian}/base", timeout=TIMEOUT_SECONDS)
-        for name in ("mariadb", "wordpress"):
-            run(*build, f"skiff.local/{name}:1", ROOT / "manifests/wordpress" / name, timeout=TIMEOUT_SECONDS)
-
-        run(ROOT / "tests/tools/debian-base", f"{debian}/trixie", "trixie", timeout=TIMEOUT_SECONDS)
-        run(*build, "debian:trixie-slim", f"{debian}/trixie", timeout=TIMEOUT_SECONDS)
-        run(*build, "ceph:cache", "-", input=run(BINARY, "storage", "dockerfile").stdout, timeout=TIMEOUT_SECONDS)
-
-    return f"mkdir -p /var/lib/skiff/build; mount --bind '{debian}/builds' /var/lib/skiff/build\n"
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from deploys.test_compose_lifecycle import Project
-from deploys.test_compose_sites import site
 from harness.bench import GATEWAY, PATIENT_SECONDS, Bench, Cluster, Machine, Traffic, http_get, ingress, wait_until
+from harness.compose import Project, site
 from harness.installed_cluster import InstalledCluster
 from harness.providers import TOKEN, ZONE, Bind, Cloudflare, Pebble, on
 

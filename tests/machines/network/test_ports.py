@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from deploys.test_compose_lifecycle import SERVE, Project, service
 from harness import bench as objects
 from harness.bench import Cluster, http_get, network_of, wait_until, web_pod, workload
+from harness.compose import SERVE, Project, service
 from harness.workstation import Laptop
 from network.test_gateways import gateway, item
 

@@ -10,8 +10,8 @@ import shutil
 
 import pytest
 
-from deploys.test_compose_lifecycle import Project, build, service
 from harness.bench import BINARY, Cluster, run, wait_until
+from harness.compose import Project, build, service
 from harness.tools import require_variable
 
 pytestmark = pytest.mark.long

@@ -5,9 +5,9 @@ $SKIFF_RELEASE_0_4 is commit 340bf618.
 
 import pytest
 
-from deploys.test_compose_jobs import SERVE, START_FIRST, app
-from deploys.test_compose_lifecycle import Project, service
 from harness.bench import BINARY, CLIENT, IMAGE, Cluster, wait_until
+from harness.compose import Project, service
+from harness.compose_updates import SERVE, START_FIRST, app
 from harness.tools import require_variable
 from upgrades.test_stored_data import restart
 

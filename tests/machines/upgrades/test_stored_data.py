@@ -9,9 +9,9 @@ import tarfile
 
 import pytest
 
-from deploys.test_compose_lifecycle import IDLE, Project, service
 from diagnostics.test_alerts import alerts, crashing, history, wait_for
 from harness.bench import BINARY, Cluster, wait_until
+from harness.compose import IDLE, Project, service
 from harness.receiver import Receiver
 from harness.tools import require_variable
 
