@@ -7,7 +7,7 @@ from pathlib import Path
 from harness.bench import Cluster, wait_until, web_pod, workload
 from harness.compose import Project, service
 from harness.tenants import in_namespace
-from volumes.test_volumes import claim
+from harness.volumes import claim
 
 BACKUP = "/var/lib/backup.tar.gz"
 COMMANDS = "\x1b[2J\x9b1m\r"

@@ -13,8 +13,8 @@ import pytest
 
 from harness import postgres
 from harness.bench import BINARY, Cluster, wait_until, workload
-from volumes.test_volume_faults import PORT, kill_client, pgbench, run_tool
-from volumes.test_volumes import claim
+from harness.pgbench import PORT, kill_client, pgbench, run_tool
+from harness.volumes import claim
 
 pytestmark = pytest.mark.long
 

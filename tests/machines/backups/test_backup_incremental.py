@@ -10,41 +10,15 @@ import time
 
 import pytest
 
-from backups.test_backup import replace, start_seaweedfs, use_server
-from backups.test_backup_volumes import WRITER, annotate, restore, start
+from harness.backups import replace, start_seaweedfs, use_server
 from harness.bench import BINARY, Cluster, wait_until
 from harness.tools import require_programs
-from volumes.test_volumes import FINGERPRINT, deploy, in_volume, listed
+from harness.volume_backups import FLAGS, WRITER, annotate, fill, restore, start, take
+from harness.volumes import FINGERPRINT, deploy, directory, in_volume, listed
 
 pytestmark = pytest.mark.long
 
 BACKUPS = "/var/lib/skiff/backups"
-FLAGS = ["--backup-incremental", "--backup-interval=0"]
-EVERY_KIND = r"""head -c 3M /dev/urandom >table; ln table link; ln -s //etc/passwd outside; mkfifo pipe
-mknod null c 1 3; truncate -s 40M sparse; mkdir -m 3750 'a dir'; echo 1 >"a dir/$(printf 'odd\n\377')"; : >empty
-chown 70:71 table; chmod 4711 table; touch -d 2001-02-03 ."""
-# user::rwx, user:70:r-x, group::r-x, mask::r-x, other::---
-ACL = bytes.fromhex("02000000 01000700ffffffff 0200050046000000 04000500ffffffff 10000500ffffffff 20000000ffffffff")
-CAP_NET_RAW = bytes.fromhex("01000002 00200000" + "00" * 12)
-
-
-def directory(cluster, name):
-    (row,) = listed(cluster, name)
-    return cluster[row["node"]].data_dir / "agent/volumes" / row["volume"]
-
-
-def fill(cluster, name):
-    """Gives a volume every kind of file and attribute, and returns its fingerprint."""
-    in_volume(cluster, name, EVERY_KIND)
-    path = directory(cluster, name)
-    os.setxattr(path / "table", "security.capability", CAP_NET_RAW)
-    os.setxattr(path / "empty", "user.note", b"\0\xff")
-    os.setxattr(path / "a dir", "system.posix_acl_default", ACL)
-    return in_volume(cluster, name, FINGERPRINT)
-
-
-def take(server, *arguments):
-    return re.search(r"wrote (\S+)", server.skiff("backup", "create", "--quiet", *arguments).stdout)[1]
 
 
 def stored_mib(server, pattern="*/*"):

@@ -6,33 +6,9 @@ import tarfile
 from functools import partial
 
 from backups import mock_bucket
-from backups.test_backup import replace
+from harness.backups import replace
 from harness.bench import BINARY, Cluster, wait_until
-from harness.compose import IDLE, Project, service
-
-DATA = "/var/lib/shop/data"
-CACHE = "/var/lib/shop/cache"
-SETTINGS = "/var/lib/shop/settings.ini"
-FOLDER = f"shop:{DATA}"
-
-
-def deploy_database(cluster, node):
-    """A service that writes `fresh` if it starts without its rows. Its cache needs no backup."""
-    script = f"[ -e /d/rows ] || echo fresh >/d/rows; {IDLE}"
-    mounts = [f"{DATA}:/d", f"{CACHE}:/cache", f"{SETTINGS}:/settings.ini"]
-    keys = {"volumes": mounts, "annotations": {"skiff.dev/no-backup": "/cache"}}
-    reader = service(IDLE, restart="always", volumes=[f"{DATA}:/d:ro"])
-    project = Project(cluster, "shop", {"db": service(script, restart="always", **keys), "reader": reader})
-
-    cluster[node].sh(f"install -D -m 640 -o 33 /dev/null {SETTINGS}; echo tuned >{SETTINGS}")
-    project("up", "--node", node)
-    project.sh("db", "echo precious >/d/rows")
-    return project
-
-
-def wait_for_rows(project, rows):
-    wait_until(f"the database reads {rows}", lambda: project.sh("db", "cat /d/rows") == rows)
-    assert project.sh("db", "cat /settings.ini; stat -c %a:%u /settings.ini") == "tuned\n640:33"
+from harness.folder_database import CACHE, DATA, FOLDER, SETTINGS, deploy_database, wait_for_rows
 
 
 def take(server):

@@ -9,32 +9,8 @@ import pytest
 
 from harness.bench import BINARY, GATEWAY, Cluster, network_of, wait_until, workload
 from harness.tools import require_programs
-from volumes.test_volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
-
-# At any moment, the number at the start of the file is at least the one at its end.
-WRITER = """n=1000000; while let n++; do for at in 0 $0; do
-echo $n | dd of=/db/table bs=1M seek=$at conv=notrunc 2>/dev/null || touch /tmp/failed; done; sleep 0.01; done"""
-
-
-def start(cluster, annotations=None):
-    cluster.apply(claim("db"), workload("StatefulSet", "db", pod_with("db"), annotations))
-    running_on(cluster, "db", "s1")
-    return cluster["s1"]
-
-
-def annotate(cluster, name, value):
-    cluster.kubectl("annotate", "--overwrite", "pod", "db-0", f"{name}={value}")
-
-    def seen():
-        return cluster.get("/api/v1/nodes/s1/proxy/pods")["items"][0]["metadata"]["annotations"].get(name) == value
-
-    wait_until("the node has the annotation", seen)
-
-
-def restore(server, file):
-    """Restores the volume into another data directory, and returns its path and the warnings."""
-    result = server.skiff("backup", "restore", file, "--volumes-only", "--data-dir", "/var/lib/restored")
-    return next(server.var_lib.glob("restored/agent/volumes/pvc-*")), result.stderr
+from harness.volume_backups import WRITER, annotate, restore, start
+from harness.volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
 
 
 def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):

@@ -5,14 +5,12 @@ import json
 
 import pytest
 
-from backups.test_restore_live import FILE, reads, restore
 from harness import bench as manifests
 from harness.bench import IMAGE, Cluster, http_get, network_of, wait_until, web_pod, workload
 from harness.compose import IDLE, Project, service
+from harness.live_restore import COPY, FILE, back_up, in_copy, reads, restore
 from harness.tenants import in_namespace
-from volumes.test_volumes import rejected
-
-COPY = (FILE, "--namespace=shop", "--name=staging")
+from harness.volumes import rejected
 
 
 def items(cluster, namespace, kinds):
@@ -36,15 +34,6 @@ def site(host, port, **keys):
     script = f"hostname -i >>/data/writers; httpd -p 8080 -h /data; {IDLE}"
     route = {"x-skiff": {"host": host, "https": False}}
     return service(script, ports=[f"{port}:8080"], volumes=["./data:/data", "uploads:/uploads"], **route, **keys)
-
-
-def back_up(cluster):
-    cluster["s1"].sh(f"rm -f {FILE}")
-    cluster["s1"].skiff("backup", "create", FILE, "--volumes")
-
-
-def in_copy(project, name, script):
-    return project("-p", "staging", "exec", name, "sh", "-c", script).stdout.strip()
 
 
 def test_a_copy_takes_neither_the_site_nor_the_folder(bench):

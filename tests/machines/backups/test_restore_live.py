@@ -4,16 +4,18 @@ import json
 
 import pytest
 
-from backups.test_backup_incremental import FLAGS, directory, fill, take
 from harness.bench import BINARY, IMAGE, Cluster, service, wait_until, web_pod, workload
+from harness.live_restore import FILE, reads, restore
 from harness.tenants import in_namespace
 from harness.tools import require_variable
-from volumes.test_volumes import (
+from harness.volume_backups import FLAGS, fill, take
+from harness.volumes import (
     FINGERPRINT,
     VOLUMES,
     claim,
     delete,
     deploy,
+    directory,
     in_volume,
     listed,
     pod_with,
@@ -21,7 +23,6 @@ from volumes.test_volumes import (
     running_on,
 )
 
-FILE = "/var/lib/backup.tar.gz"
 CRD = {
     "apiVersion": "apiextensions.k8s.io/v1",
     "kind": "CustomResourceDefinition",
@@ -35,16 +36,6 @@ CRD = {
         ],
     },
 }
-
-
-def restore(cluster, *arguments):
-    return cluster["s1"].skiff("backup", "restore", *arguments).stdout
-
-
-def reads(cluster, pod, path, namespace="default"):
-    return wait_until(
-        f"{pod} reads {path}", lambda: cluster.kubectl("exec", "-n", namespace, pod, "--", "cat", path)
-    ).stdout
 
 
 @pytest.mark.parametrize("kind", ["incremental", pytest.param("file", marks=pytest.mark.long)])

@@ -12,11 +12,11 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from backups.test_backup_incremental import FLAGS, directory
 from benchmarks.recording import recording
 from benchmarks.results import SKIFF, Table
 from harness.bench import BINARY, Bench, Cluster, Machine, wait_until, workload
-from volumes.test_volumes import VOLUMES, claim, pod_with, running_on
+from harness.volume_backups import FLAGS
+from harness.volumes import VOLUMES, claim, directory, pod_with, running_on
 
 
 class Data(NamedTuple):

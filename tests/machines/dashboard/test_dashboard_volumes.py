@@ -5,12 +5,12 @@ import re
 
 import pytest
 
-from backups.test_backup_volumes import annotate
 from dashboard.test_dashboard import ESCAPES, MARKUP
 from dashboard.test_dashboard_pages import inspect, press
 from harness.bench import BINARY, Cluster, workload
 from harness.browser import Dashboard, expect
-from volumes.test_volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
+from harness.volume_backups import annotate
+from harness.volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
 
 pytestmark = pytest.mark.long
 

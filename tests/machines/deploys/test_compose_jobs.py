@@ -2,11 +2,10 @@
 
 import pytest
 
-from backups.test_restore_copy import COPY, back_up, in_copy
-from backups.test_restore_live import restore
 from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
 from harness.compose import IDLE, build, service
 from harness.compose_updates import SERVE, START_FIRST, app, items, project_on_laptop, wait_until_all_listen
+from harness.live_restore import COPY, back_up, in_copy, restore
 
 HOST = "shop.example"
 

@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from backups.test_backup import replace, use_server
+from harness.backups import replace, use_server
 from harness.bench import GATEWAY, Cluster, wait_until
 from harness.compose import Project, service
 from harness.docker_hub import PORT as HUB_PORT

@@ -20,9 +20,12 @@ from harness.bench import BINARY, ROOT, Cluster, is_ready, run, wait_until, web_
 from harness.commit_log import Connection
 from harness.storage_machine import StorageMachine
 from harness.tools import require_variable
+from harness.volumes import listed
 
 CLASS = "replicated"
 CEPH_IMAGE = "ceph:test"
+
+FLAGS = ["--backup-incremental", "--backup-interval=0", "--backup-no-images"]
 
 
 @functools.cache
@@ -171,3 +174,22 @@ class Database:
         self.query("create extension if not exists amcheck")
         self.query("select bt_index_check(oid, true) from pg_class where relkind = 'i'")
         assert self.query("select msg from pg_class, verify_heapam(oid) where relkind = 'r'") == []
+
+
+def rejection(cluster, *arguments):
+    result = cluster.skiff(*arguments, check=False)
+    assert result.returncode != 0, result.stdout
+    return result.stderr
+
+
+def daemons(cluster, *programs):
+    running = (machine.processes().items() for machine in cluster.machines if machine.pid)
+    return {pid for processes in running for pid, words in processes if words and words[0] in programs}
+
+
+def small_cluster(bench, **options):
+    return StorageCluster(bench, servers=1, agents=2, server_flags=FLAGS, **options)
+
+
+def trashed(cluster, name):
+    return wait_until(f"{name} is in the trash", lambda: listed(cluster, name, "--trash"))

@@ -2,9 +2,9 @@
 
 import json
 
-from backups.test_backup import create_counter, replace, revision, use_server
-from backups.test_backup_proof import FOLDER, deploy_database, wait_for_rows
+from harness.backups import create_counter, replace, revision, use_server
 from harness.bench import Cluster, wait_until, web_pod, workload
+from harness.folder_database import FOLDER, deploy_database, wait_for_rows
 from harness.workstation import Laptop
 
 RANGES = ["--cluster-cidr", "10.52.0.0/16"]

@@ -5,10 +5,9 @@ import json
 import pytest
 
 from harness.bench import wait_until
-from harness.storage import StorageCluster
+from harness.storage import StorageCluster, trashed
+from harness.storage_writer import Writer, wait_for_file, writer_with_file
 from storage import half_faults
-from storage.test_storage import Writer
-from storage.test_storage_recovery import trashed, wait_for_file, writer_with_file
 
 
 @pytest.mark.alone

@@ -6,16 +6,15 @@ import time
 
 import pytest
 
-from backups.test_backup_incremental import fill, take
 from harness.bench import BINARY, wait_until, workload
 from harness.commit_log import CommitLog
-from harness.storage import Database, StorageCluster, claim
-from volumes.test_volume_faults import kill_client
-from volumes.test_volumes import FINGERPRINT, in_volume, listed, pod_with, rejected, running_on
+from harness.pgbench import kill_client
+from harness.storage import Database, claim, small_cluster
+from harness.volume_backups import fill, take
+from harness.volumes import FINGERPRINT, in_volume, listed, pod_with, rejected, running_on
 
 pytestmark = pytest.mark.long
 
-FLAGS = ["--backup-incremental", "--backup-interval=0", "--backup-no-images"]
 HOOKS = {
     "pre.hook.backup.velero.io/command": '["sh", "-c", "echo pre >/db/hook; test ! -e /db/fail"]',
     "post.hook.backup.velero.io/command": '["sh", "-c", "echo post >/db/hook"]',
@@ -36,10 +35,6 @@ with rbd.Image(pool, "parent") as parent:
     parent.remove_snap("base")
 rbd.RBD().remove(pool, "skiff-deleted-clone", on_progress=lambda *_: os._exit(0))
 """
-
-
-def small_cluster(bench, **options):
-    return StorageCluster(bench, servers=1, agents=2, server_flags=FLAGS, **options)
 
 
 def shell(cluster, script, name="db", namespace="default"):

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from harness.bench import run, wait_until
-from harness.storage import CEPH_IMAGE, StorageCluster
-from storage.test_storage import Writer, daemons, rejection, start_writer
+from harness.storage import CEPH_IMAGE, StorageCluster, daemons, rejection
+from harness.storage_writer import Writer, start_writer
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 

@@ -4,7 +4,7 @@ import pytest
 
 from harness.bench import wait_until
 from harness.storage import StorageCluster
-from storage.test_storage import Writer
+from harness.storage_writer import Writer
 
 pytestmark = pytest.mark.long
 

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness.bench import wait_until, web_pod, workload
-from harness.storage import StorageCluster, claim
-from storage.test_storage import Writer, rejection
+from harness.storage import StorageCluster, claim, rejection
+from harness.storage_writer import Writer
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 

@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness.bench import wait_until
-from harness.storage import StorageCluster, claim
-from storage.test_storage import Writer, daemons, events
-from volumes.test_volumes import listed, rejected
+from harness.storage import StorageCluster, claim, daemons, trashed
+from harness.storage_writer import Writer, events, wait_for_file, writer_with_file
+from harness.volumes import listed, rejected
 
 pytestmark = pytest.mark.long
 
@@ -48,17 +48,6 @@ def cluster(running):
     wait_until("their space is free", lambda: running.status()["reservedBytes"] == 0)
 
 
-def writer_with_file(cluster, name, **options):
-    writer = Writer(cluster, name, **options)
-    writer.sh(f"echo {name} >/scratch/kept; sync /scratch/kept")
-    return writer
-
-
-def wait_for_file(writer):
-    """Returns the text of its file, once the volume takes writes."""
-    return wait_until("the volume works", lambda: writer.sh("cd /scratch; date >new; sync new; cat kept"), 150)
-
-
 def damage(cluster, writer, statement):
     """Returns the image."""
     image = cluster.get(f"/api/v1/namespaces/default/persistentvolumeclaims/{writer.name}")["spec"]["volumeName"]
@@ -77,10 +66,6 @@ def wait_for_problem(cluster, text):
         return True
 
     wait_until(f"the status has {text!r}", is_listed, pause=1)
-
-
-def trashed(cluster, name):
-    return wait_until(f"{name} is in the trash", lambda: listed(cluster, name, "--trash"))
 
 
 def test_undeletes_of_one_copy_at_once_leave_one_claim(cluster):

@@ -8,14 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from backups.test_backup_incremental import take
 from harness.bench import BINARY, run, wait_until
 from harness.commit_log import CommitLog
-from harness.storage import CEPH_IMAGE, Database, StorageCluster, ceph_archive
+from harness.storage import CEPH_IMAGE, Database, StorageCluster, ceph_archive, daemons, small_cluster
 from harness.storage_machine import StorageMachine
+from harness.storage_writer import Writer
 from harness.tools import require_variable
-from storage.test_storage import Writer, daemons
-from storage.test_storage_data import small_cluster
+from harness.volume_backups import take
 
 pytestmark = pytest.mark.long
 

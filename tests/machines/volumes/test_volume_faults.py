@@ -3,60 +3,25 @@
 SKIFF_MOVE_SEED varies the order and the moments. The machines share a page cache, so a power cut loses no write.
 """
 
-import contextlib
 import itertools
 import json
 import os
 import random
 import signal
-import subprocess
-import threading
 import time
 
 import pytest
 
 from harness import postgres
 from harness.bench import BINARY, Cluster, wait_until, workload
-from volumes.test_volumes import claim, running_on
+from harness.pgbench import PORT, kill_client, pgbench, run_tool
+from harness.volumes import claim, running_on
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
-PORT = 30432
 PHASES = ["Copying", "Stopping", "Switched"]
 # The victim, and whether it loses power or only its process.
 FAULTS = [("client", False), *itertools.product(["leader", "source", "target"], [False, True])]
-
-
-def run_tool(cluster, name, *arguments, **options):
-    target = ["-h", cluster["s1"].address, "-p", PORT, "-U", "postgres"]
-    return cluster.bench.run(
-        "env", "PGDATABASE=postgres", postgres.INSTALLATION / "bin" / name, *target, *arguments, **options
-    )
-
-
-@contextlib.contextmanager
-def pgbench(cluster):
-    """Runs transactions, and logs each committed one. A run ends whenever the database goes away."""
-    stop = threading.Event()
-
-    def repeat():
-        while not stop.wait(0.3):
-            flags = ["--no-vacuum", "--time=3", "--rate=100", "--log", f"--log-prefix={cluster.bench.dir}/commits"]
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                run_tool(cluster, "pgbench", *flags, check=False, timeout=8)
-
-    thread = threading.Thread(target=repeat)
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
-
-
-def kill_client(client):
-    with contextlib.suppress(OSError, ValueError), open(f"/proc/{client.pid}/task/{client.pid}/children") as child:
-        os.kill(int(child.read()), signal.SIGKILL)
 
 
 def volume_state(cluster):
