@@ -16,7 +16,12 @@ from harness import rest, tools, usage
 # Outside test files, pytest shows the values of a failed `assert` only in registered modules. The rest of the harness
 # is left out, so that messages such as the timeout of `wait_until` stay as they are written.
 pytest.register_assert_rewrite(
-    "harness.compose", "harness.folder_database", "harness.storage", "harness.storage_writer", "harness.volumes"
+    "harness.compose",
+    "harness.folder_database",
+    "harness.ledger_site",
+    "harness.storage",
+    "harness.storage_writer",
+    "harness.volumes",
 )
 
 LONG_TIMEOUT_SECONDS = 1500

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from backups import mock_bucket
-from failover.test_wrong_clock import set_clock
 from harness import preload
 from harness.bench import BINARY, GATEWAY, SUBNET, Bench, Cluster, Machine, unprobed_pod, wait_until, web_pod, workload
 from harness.faulty_machine import FaultyMachine
+from harness.host_software import RESOLVER
+from harness.preload import set_clock
 from harness.storage import StorageCluster, claim
 from harness.tools import fail_without
-from network.test_data_plane import RESOLVER
 
 VIP = f"{SUBNET}.200"
 NODE_FLAGS = ["--eviction-pressure-transition-period=2s"]

@@ -4,11 +4,11 @@ import time
 
 import pytest
 
-from failover.test_virtual_ip import deploy_site, get, settled, wait_for_site
 from harness.bench import GATEWAY, PATIENT_SECONDS, Bench, Cluster, Traffic, http_get, wait_until
 from harness.compose import Project, site
 from harness.providers import ZONE, Bind, Hetzner, Pebble, on
 from harness.rented import FLOATING_IP, Provider, Rented, firewall, route_floating_ip
+from harness.virtual_ip import deploy_site, get, settled, wait_for_site
 from harness.workstation import CreatedCluster
 
 pytestmark = pytest.mark.long

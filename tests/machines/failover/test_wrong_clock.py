@@ -9,8 +9,9 @@ import pytest
 
 from harness import preload
 from harness.bench import IMAGE, Cluster, wait_until, web_pod, workload
+from harness.kubelet import kubelet_get
+from harness.preload import set_clock
 from harness.tools import fail_without
-from nodes.test_kubelet import kubelet_get
 
 pytestmark = pytest.mark.long
 
@@ -33,11 +34,6 @@ def cluster(bench):
     cluster.apply(*(workload("StatefulSet", f"on-{node}", web_pod(node)) for node in ("s1", "a1")))
     cluster.wait_for_pods(2)
     return cluster
-
-
-def set_clock(machine, offset):
-    (machine.var_lib / "clock.new").write_text(offset)
-    (machine.var_lib / "clock.new").rename(machine.var_lib / "clock")
 
 
 def boot_with_clock(cluster, machine, offset):

@@ -2,10 +2,24 @@
 
 import re
 
-from harness.bench import SUBNET, Cluster, Machine, http_get, network_of, wait_until
+from harness.bench import (
+    SUBNET,
+    Cluster,
+    Machine,
+    http_get,
+    ingress,
+    network_of,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 from harness.systemd_machine import SystemdMachine
 
 WIREGUARD = ("--overlay", "wireguard")
+
+SITE_IP = "10.43.0.80"
+AT_HOME = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["home1", "home2"]}
 
 
 class Router(Machine):
@@ -134,3 +148,35 @@ class SpreadCluster(Cluster):
         """The tunnels that a node reports: `lan` or `nat` by peer name."""
         report = self.get(f"/api/v1/nodes/{machine.name}")["metadata"]["annotations"].get("skiff.dev/tunnels", "")
         return dict(entry.split("=") for entry in report.split(",") if entry.endswith(("=lan", "=nat")))
+
+
+def start(places, machines=None):
+    return deploy(SpreadCluster(places.bench, machines or places.machines))
+
+
+def deploy(cluster):
+    """Starts a pod of `web` on each node, and the one pod of `site` on home1, or else on home2."""
+    site = web_pod(prefer="home1")
+    required = {"nodeSelectorTerms": [{"matchExpressions": [AT_HOME]}]}
+    site["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = required
+    ports = [{"port": 80, "targetPort": 8080, "nodePort": 30080}]
+
+    cluster.apply(
+        workload("DaemonSet", "web", web_pod()),
+        workload("Deployment", "site", site),
+        service("site", SITE_IP, type="NodePort", ports=ports),
+        ingress("site"),
+    )
+    cluster.wait_for_pods(len(cluster.machines), "web")
+    cluster.wait_for_pods(1, "site")
+    return cluster
+
+
+def pod_on(machine, app="web"):
+    """The name and pid of an app's pod."""
+    return next((name, pid) for name, pid in machine.web_servers().items() if name.startswith(app))
+
+
+def wait_for_page(pid, page, address, port=80, host=None):
+    with network_of(pid):
+        wait_until(f"{address}:{port} serves {page}", lambda: http_get(address, port, host, timeout=2) == page)

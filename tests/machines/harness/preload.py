@@ -12,3 +12,8 @@ def wrapper(bench, library, **variables):
     path.write_text(f'#!/bin/sh\nexec env {shlex.join([*settings, BINARY])} "$@"\n')
     path.chmod(0o755)
     return path
+
+
+def set_clock(machine, offset):
+    (machine.var_lib / "clock.new").write_text(offset)
+    (machine.var_lib / "clock.new").rename(machine.var_lib / "clock")

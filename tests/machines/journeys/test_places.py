@@ -3,9 +3,8 @@
 import pytest
 
 from harness.bench import wait_until
-from harness.places import Places
+from harness.places import Places, deploy, pod_on, wait_for_page
 from harness.workstation import CreatedCluster, Laptop, SshMachine
-from network.test_places import deploy, pod_on, wait_for_page
 
 
 def check_the_only_relay_stays(places, workstation):

@@ -2,10 +2,10 @@
 
 import pytest
 
-from failover.test_virtual_ip import FLAGS, VIP, holders, settled
 from harness.bench import KUBECTL, Traffic, http_get, ingress, service, unprobed_pod, wait_until, workload
 from harness.commit_log import CommitLog
 from harness.storage import Database, StorageCluster
+from harness.virtual_ip import FLAGS, VIP, holders, settled
 
 
 def gather_on_one_machine(cluster, database):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from failover.test_unnoticed import check_writes, ledger, slow_site, visitors_of_site
-from failover.test_virtual_ip import FLAGS, VIP, settled
 from harness.bench import unprobed_pod, workload
+from harness.ledger_site import check_writes, ledger, slow_site, visitors_of_site
+from harness.virtual_ip import FLAGS, VIP, settled
 from harness.workstation import CreatedCluster, Laptop, boot_hosts
 
 

@@ -24,21 +24,9 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.host_software import RESOLVER
 
 WEB_NAME, WEB_IP = "web.default.svc.cluster.local", "10.43.0.101"
-
-# A resolver on ADDRESS:53, UDP and TCP, whose answer to every query is ANSWER.
-RESOLVER = """
-import socket, sys
-address, answer = sys.argv[1:]
-tcp, udp = socket.create_server((address, 53)), socket.socket(type=socket.SOCK_DGRAM)
-udp.bind((address, 53))
-while True:
-    query, client = udp.recvfrom(512)
-    question = query[12 : query.index(0, 12) + 5]
-    record = bytes.fromhex("c00c 0001 0001 0000012c 0004") + socket.inet_aton(answer)
-    udp.sendto(query[:2] + bytes.fromhex("8180 0001 0001 0000 0000") + question + record, client)
-"""
 
 
 def start_cluster(bench):

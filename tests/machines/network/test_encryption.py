@@ -23,9 +23,9 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.places import pod_on
 from harness.rented import Capture, Provider, Rented, firewall
 from harness.tools import require_variable
-from network.test_places import pod_on
 
 pytestmark = pytest.mark.long
 

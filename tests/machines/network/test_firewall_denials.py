@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness.bench import GATEWAY, SUBNET, Cluster, Machine, network_of, service, wait_until, web_pod, workload
-from network.test_network import NODE_PORT, WEB, installed, is_blocked, pod_on, running_firewalld
-from network.test_outsiders import pod_address
+from harness.connectivity import NODE_PORT, WEB, is_blocked, pod_address, pod_on
+from harness.host_software import installed, running_firewalld
 
 BALANCER = 5432
 BALANCERS_NODE_PORT = 31432

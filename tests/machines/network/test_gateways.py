@@ -5,9 +5,9 @@ import json
 import pytest
 
 from harness.bench import BINARY, SUBNET, Cluster, conditions, service, unprobed_pod, wait_until, workload
+from harness.gateways import VERSION, gateway, item, route
 from harness.tools import require_variable
 
-VERSION = "gateway.networking.k8s.io/v1"
 POOL = ("--load-balancer-pool", f"{SUBNET}.200/29")
 APPS = [("default", "shop"), ("default", "blog"), ("team", "wiki"), ("team", "chat")]
 BACKEND = {"name": "shop", "port": 80}
@@ -19,19 +19,6 @@ INVALID_RULES = [
     ({"filters": [{"type": "URLRewrite"}]}, "urlRewrite must be set"),
     ({"filters": [{"type": "URLRewrite", "urlRewrite": {}, "cors": {}}]}, "cors must be set"),
 ]
-
-
-def item(kind, namespace, name, **spec):
-    return {"apiVersion": VERSION, "kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": spec}
-
-
-def gateway(namespace, name, *listeners, **spec):
-    return item("Gateway", namespace, name, gatewayClassName="skiff", listeners=listeners, **spec)
-
-
-def route(kind, namespace, name, backend):
-    rules = [{"backendRefs": [{"name": backend, "port": 80}]}]
-    return item(kind, namespace, name, parentRefs=[{"name": name}], rules=rules)
 
 
 def address_of(cluster, namespace, name):

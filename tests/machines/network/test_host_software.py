@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from harness.bench import Cluster, http_get, network_of, resolve, wait_until, web_pod, workload
-from network.test_data_plane import RESOLVER
+from harness.host_software import RESOLVER
 
 pytestmark = pytest.mark.long
 

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from harness.bench import GATEWAY, SUBNET, Cluster, network_of, service, wait_until, web_pod, workload
-from network.test_ingress import NETWORKING, NGINX, expect, ingress, named
+from harness.ingress import NETWORKING, NGINX, expect, ingress, named
 
 pytestmark = pytest.mark.long
 

@@ -14,10 +14,10 @@ import subprocess
 import pytest
 
 from harness.bench import GATEWAY, ROOT, Cluster, run, wait_until
+from harness.ingress import NGINX, ingress, named
 from harness.tools import require_variable
 from network.http_cases import IDEMPOTENT, Case, generate
 from network.http_peers import PORTS, Client, backends
-from network.test_ingress import NGINX, ingress, named
 
 # The proxies' response timeout of a second is part of the comparison.
 pytestmark = [pytest.mark.long, pytest.mark.alone]

@@ -7,8 +7,7 @@ import pytest
 
 from harness.bench import SUSPECTED, Machine, Traffic, http_get, is_ready, wait_until
 from harness.lossy_link import LossyLinks
-from harness.places import Places
-from network.test_places import SITE_IP, pod_on, start
+from harness.places import SITE_IP, Places, pod_on, start
 
 LOSSY_SECONDS = int(os.environ.get("SKIFF_LOSSY_SECONDS", "3600"))
 

@@ -1,6 +1,5 @@
 """The pod network on hosts that other software changes: repairs, firewalls, the VXLAN fallback, and skiff doctor."""
 
-import contextlib
 import json
 import re
 
@@ -11,7 +10,6 @@ from harness.bench import (
     GATEWAY,
     SUBNET,
     Cluster,
-    http_get,
     network_of,
     resolve,
     service,
@@ -19,10 +17,9 @@ from harness.bench import (
     web_pod,
     workload,
 )
-from harness.systemd_machine import overlay_layers
-from harness.tools import fail_without
+from harness.connectivity import CLOSED, NODE_PORT, WEB, is_blocked, pod_on, reaches_both_pods
+from harness.host_software import installed, running_firewalld
 
-WEB, CLOSED, NODE_PORT = "10.43.0.101", "10.43.0.102", 30080
 REPAIRED = "repaired the node's network"
 STORE = "/var/lib/skiff/server/store"
 
@@ -47,24 +44,6 @@ def start_cluster(bench):
 @pytest.fixture(scope="module")
 def cluster(module_bench):
     return start_cluster(module_bench)
-
-
-def pod_on(machine):
-    return next(pid for name, pid in machine.web_servers().items() if name.startswith("web-"))
-
-
-def reaches_both_pods(pid, address, port=80):
-    with network_of(pid):
-        return len({http_get(address, port) for _ in range(6)}) == 2
-
-
-def is_blocked(pid, address, port):
-    with network_of(pid):
-        try:
-            http_get(address, port, timeout=0.5)
-        except OSError:
-            return True
-    return False
 
 
 def wait_for_traffic(cluster):
@@ -182,33 +161,6 @@ def test_dockers_forward_policy_does_not_stop_pod_traffic(cluster, iptables):
     a1.sh(f"{iptables} -F FORWARD")
     wait_for_traffic(cluster)
     a1.sh(f"{iptables} -P FORWARD ACCEPT; {iptables} -F; {iptables} -X")
-
-
-@contextlib.contextmanager
-def installed(machine, program):
-    """Mounts the unpacked packages on this machine only, with an /etc of its own."""
-    machine.sh(f"""mkdir -p /run/etc/upper /run/etc/work
-        mount -t overlay -o lowerdir={overlay_layers("/usr")} overlay /usr
-        mount -t overlay -o lowerdir={overlay_layers("/etc")},upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
-        cp --remove-destination {machine.resolv_conf} /etc/resolv.conf""")
-    try:
-        if machine.sh(f"command -v {program}", check=False).returncode != 0:
-            fail_without(program)
-        yield
-    finally:
-        machine.sh("umount --lazy /etc /usr; rm -r /run/etc")
-
-
-@contextlib.contextmanager
-def running_firewalld(machine):
-    machine.sh("mkdir -p /run/dbus; id messagebus || echo messagebus:x:990:990::/:/bin/false >>/etc/passwd")
-    machine.spawn("dbus-daemon", "--system", "--nofork", "--nopidfile")
-    wait_until("D-Bus runs", lambda: machine.sh("test -S /run/dbus/system_bus_socket"))
-    daemon = machine.spawn("firewalld", "--nofork", "--log-file", "/run/firewalld.log")
-    wait_until("firewalld runs", lambda: machine.run("firewall-cmd", "--state"))
-    yield
-    machine.sh("kill $(cat /run/firewalld.pid)")
-    daemon.wait(60)
 
 
 def assert_only_cluster_traffic_passes(cluster):

@@ -25,8 +25,8 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.connectivity import NODE_PORT, WEB, is_blocked, pod_address, pod_on, reaches_both_pods
 from harness.tools import require_variable
-from network.test_network import NODE_PORT, WEB, is_blocked, pod_on, reaches_both_pods
 
 VXLAN_PORT = 4789
 VXLAN = ["--overlay=vxlan"]
@@ -49,12 +49,6 @@ def wait_for_members(cluster):
 @pytest.fixture(scope="module")
 def cluster(module_bench):
     return start_web(Cluster(module_bench, agents=1, server_flags=VXLAN, agent_flags=VXLAN))
-
-
-def pod_address(machine):
-    with network_of(pod_on(machine)), socket.socket(type=socket.SOCK_DGRAM) as probe:
-        probe.connect((CLUSTER_DNS, 53))
-        return probe.getsockname()[0]
 
 
 def arrives(sender, destination, datagram, receiver, port):

@@ -11,50 +11,12 @@ from harness.bench import (
     IMAGE,
     Machine,
     http_get,
-    ingress,
     network_of,
     resolve,
     service,
     wait_until,
-    web_pod,
-    workload,
 )
-from harness.places import WIREGUARD, Places, SpreadCluster
-
-SITE_IP = "10.43.0.80"
-AT_HOME = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["home1", "home2"]}
-
-
-def start(places, machines=None):
-    return deploy(SpreadCluster(places.bench, machines or places.machines))
-
-
-def deploy(cluster):
-    """Starts a pod of `web` on each node, and the one pod of `site` on home1, or else on home2."""
-    site = web_pod(prefer="home1")
-    required = {"nodeSelectorTerms": [{"matchExpressions": [AT_HOME]}]}
-    site["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = required
-    ports = [{"port": 80, "targetPort": 8080, "nodePort": 30080}]
-
-    cluster.apply(
-        workload("DaemonSet", "web", web_pod()),
-        workload("Deployment", "site", site),
-        service("site", SITE_IP, type="NodePort", ports=ports),
-        ingress("site"),
-    )
-    cluster.wait_for_pods(len(cluster.machines), "web")
-    cluster.wait_for_pods(1, "site")
-    return cluster
-
-
-def pod_on(machine, app="web"):
-    """The name and pid of an app's pod."""
-    return next((name, pid) for name, pid in machine.web_servers().items() if name.startswith(app))
-
-
-def wait_for_page(pid, page, address, port=80, host=None):
-    with network_of(pid):
-        wait_until(f"{address}:{port} serves {page}", lambda: http_get(address, port, host, timeout=2) == page)
+from harness.places import SITE_IP, WIREGUARD, Places, pod_on, start, wait_for_page
 
 
 def assert_reaches_api(pid):

@@ -8,8 +8,8 @@ import pytest
 from harness import bench as objects
 from harness.bench import Cluster, http_get, network_of, wait_until, web_pod, workload
 from harness.compose import SERVE, Project, service
+from harness.gateways import gateway, item
 from harness.workstation import Laptop
-from network.test_gateways import gateway, item
 
 IPV6 = "fd29::11"
 PROGRAM = "import socket, time; listener = socket.create_server(('', 2222)); time.sleep(10**6)"

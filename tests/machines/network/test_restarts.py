@@ -19,8 +19,8 @@ from harness.bench import (
     web_pod,
     workload,
 )
-from network.test_gateways import gateway, item, route
-from network.test_network import is_blocked
+from harness.connectivity import is_blocked
+from harness.gateways import gateway, item, route
 
 CLUSTER_IP, ISOLATED_IP, EXTERNAL_IP = "10.43.0.101", "10.43.0.102", "192.0.2.7"
 BALANCER, NODE_PORT, DENIED_NODE_PORT, HOST_PORT, TCP_ROUTE = 8081, 30080, 30081, 8082, 8083

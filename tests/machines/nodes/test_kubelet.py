@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 import pytest
 
 from harness.bench import IMAGE, ROOT, SUBNET, Cluster, network_of, run, wait_until, web_pod, workload
+from harness.kubelet import kubelet_get
 from harness.tools import require_variable
 
 MONITORING = ROOT / "manifests/monitoring"
@@ -53,17 +54,6 @@ def cluster(module_bench):
     cluster.apply(named("PersistentVolumeClaim", "data", spec=claim), named("Pod", "shop", spec=spec))
     cluster.wait_for_pods(1, "shop")
     return cluster
-
-
-def kubelet_get(cluster, machine, path, token=None, tls=None):
-    """The status and body of a request that verifies the node's address against the cluster CA."""
-    tls = tls or ssl.create_default_context(cafile=machine.data_dir / "agent/ca.crt")
-    tls.verify_flags |= ssl.VERIFY_X509_STRICT
-    connection = http.client.HTTPSConnection(machine.address, 10250, context=tls, timeout=20)
-    with network_of(cluster.bench.pid), contextlib.closing(connection):
-        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
-        response = connection.getresponse()
-        return response.status, response.read().decode()
 
 
 def test_the_api_servers_certificate_passes_the_checks_of_python_3_13(cluster):

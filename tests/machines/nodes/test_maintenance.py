@@ -6,9 +6,9 @@ import signal
 import pytest
 
 from harness.bench import BINARY, Cluster, listens, service, unprobed_pod, wait_until, workload
+from harness.moves import CLUSTER_IP, deploy_on, nodes_of, visitors
 from harness.tools import require_variable
 from harness.workstation import Laptop
-from nodes.test_moves import CLUSTER_IP, deploy_on, nodes_of, visitors
 
 DRAIN = ("drain", "--delete-emptydir-data")
 LISTED = "namespaces,storageclasses,persistentvolumes,persistentvolumeclaims,poddisruptionbudgets,nodes,pods"

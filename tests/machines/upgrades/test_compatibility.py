@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from harness.bench import BINARY, IMAGE, Cluster, CommandFailed, run, wait_until, web_pod, workload
+from harness.ingress import NGINX, custom_resource, deploy_web, expect, ingress, named
 from harness.tools import require_variable
-from network.test_ingress import NGINX, custom_resource, deploy_web, expect, ingress, named
 from upgrades import interface
 
 MIDDLEWARES = "traefik.ingress.kubernetes.io/router.middlewares"
