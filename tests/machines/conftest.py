@@ -16,11 +16,17 @@ from harness import rest, tools, usage
 # Outside test files, pytest shows the values of a failed `assert` only in registered modules. The rest of the harness
 # is left out, so that messages such as the timeout of `wait_until` stay as they are written.
 pytest.register_assert_rewrite(
+    "harness.alerts",
     "harness.compose",
     "harness.folder_database",
+    "harness.install_command",
     "harness.ledger_site",
+    "harness.shop",
     "harness.storage",
     "harness.storage_writer",
+    "harness.support_bundle",
+    "harness.timeline",
+    "harness.upgrades",
     "harness.volumes",
 )
 

@@ -10,13 +10,11 @@ import re
 import pytest
 
 from harness.bench import IMAGE, ROOT, Cluster, service, wait_until, web_pod, workload
-from harness.browser import Dashboard, expect, read_link
+from harness.browser import ESCAPES, MARKUP, Dashboard, expect, read_link
 
 pytestmark = pytest.mark.long
 
 PAGES = ["map", "timeline", "workloads", "actions", "health", "volumes", "apps"]
-MARKUP = '"><img src=x onerror=alert(1) class=planted><script>alert(2)</script>{{7*7}}'
-ESCAPES = "\x1b[31mred\x1b]8;;http://example.com\x07link\x1b[2J\u202e"
 
 
 def spread(name, replicas):

@@ -4,13 +4,12 @@ With SKIFF_SCREENSHOTS=DIR, the tests save a picture of each view there.
 """
 
 import json
-import os
 import re
 
 import pytest
 
 from harness.bench import IMAGE, Cluster, wait_until, web_pod, workload
-from harness.browser import Dashboard, expect
+from harness.browser import Dashboard, expect, inspect, press
 
 pytestmark = pytest.mark.long
 
@@ -31,22 +30,6 @@ def clean_up(cluster):
     yield
     cluster.kubectl("delete", "deployments,statefulsets,daemonsets,cronjobs,pdb,pods", "--all", "--now")
     cluster.kubectl("uncordon", "a1")
-
-
-def inspect(dashboard, name):
-    """Checks the current view with axe, and that it fits a phone."""
-    page, directory = dashboard.page, os.environ.get("SKIFF_SCREENSHOTS")
-    dashboard.check_accessibility()
-    for width, theme in ((360, "dark"), (1280, "light")):
-        page.set_viewport_size({"width": width, "height": 800})
-        wait_until(f"{name} fits {width} px", lambda w=width: page.evaluate("document.body.scrollWidth") <= w)
-        if directory:
-            dashboard.set_theme(theme)
-            dashboard.screenshot(f"{directory}/{name}-{width}.png", full_page=True)
-
-
-def press(scope, name):
-    scope.get_by_role("button", name=name, exact=True).click()
 
 
 def open_dialog(page, button):

@@ -4,9 +4,7 @@ import re
 
 import pytest
 
-from dashboard.test_dashboard import MARKUP
-from dashboard.test_dashboard_pages import inspect
-from harness.browser import Dashboard, expect
+from harness.browser import MARKUP, Dashboard, expect, inspect
 from harness.storage import Database, StorageCluster
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]

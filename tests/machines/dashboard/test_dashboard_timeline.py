@@ -6,10 +6,10 @@ import signal
 
 import pytest
 
-from diagnostics.test_timeline import deploy_web, failover_of_a1, ingress_traffic
 from harness.bench import BINARY, Cluster
 from harness.browser import Dashboard, expect
 from harness.tenants import tenant_kubeconfig
+from harness.timeline import deploy_web, failover_of_a1, ingress_traffic
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 

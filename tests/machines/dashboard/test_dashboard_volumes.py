@@ -5,10 +5,8 @@ import re
 
 import pytest
 
-from dashboard.test_dashboard import ESCAPES, MARKUP
-from dashboard.test_dashboard_pages import inspect, press
 from harness.bench import BINARY, Cluster, workload
-from harness.browser import Dashboard, expect
+from harness.browser import ESCAPES, MARKUP, Dashboard, expect, inspect, press
 from harness.volume_backups import annotate
 from harness.volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
 

@@ -7,16 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from diagnostics.test_bundle import bundle
+from harness import upgrades
+from harness.alerts import alerts, crashing, history, wait_for
 from harness.bench import BINARY, GATEWAY, Cluster, service, wait_until, web_pod, workload
 from harness.faulty_machine import FaultyMachine
 from harness.receiver import JSON_PATH, SECRET, Receiver
+from harness.support_bundle import bundle
 from harness.tenants import tenant_kubeconfig
 from harness.tools import require_variable
-from upgrades import test_upgrade_command
 
 # The fixture.
-release = test_upgrade_command.release
+release = upgrades.release
 
 # Longer than a server holds an incident before it sends, and than it waits before it sends the end.
 HOLD_SECONDS = 40
@@ -30,12 +31,6 @@ NTFY_PATH = f"/{SECRET}"
 def receiver(bench):
     with Receiver(bench) as receiver:
         yield receiver
-
-
-def alerts(cluster, *arguments, kubeconfig=None, **options):
-    done = cluster.bench.run(BINARY, "alerts", *arguments, "--kubeconfig", kubeconfig or cluster.kubeconfig, **options)
-    assert SECRET not in done.stdout + done.stderr
-    return done
 
 
 def failure(cluster, *arguments, **options):
@@ -55,23 +50,6 @@ def leader_of(cluster):
 
 def restore(machine):
     machine.boot().start()
-
-
-def history(receiver):
-    """The status and the subject of each message. A bench's backups and disks are not the subject here."""
-    messages = [one for one in receiver.messages() if not re.search("Back|DiskF", one["kind"])]
-    return [(one["status"], one["subject"]["name"] or one["kind"]) for one in messages]
-
-
-def wait_for(receiver, status, subject, timeout=120):
-    wait_until(f"{subject} is {status}", lambda: (status, subject) in history(receiver), timeout, pause=0.5)
-
-
-def crashing(name):
-    pod = web_pod()
-    pod["containers"][0]["command"] = ["sh", "-c", "echo '<!channel> @here https://evil.test *now*'; exit 1"]
-    pod["containers"][0]["terminationMessagePolicy"] = "FallbackToLogsOnError"
-    return workload("Deployment", name, pod)
 
 
 def check_only_a_working_receiver_is_added(cluster, receiver):
@@ -320,7 +298,7 @@ def test_a_leader_that_cannot_reach_the_receiver_sends_through_another_server(be
 @pytest.mark.long
 @pytest.mark.alone
 def test_harmless_events_send_nothing(module_bench, release):
-    cluster = test_upgrade_command.start_cluster(module_bench, release, servers=3)
+    cluster = upgrades.start_cluster(module_bench, release, servers=3)
     cluster.apply(workload("Deployment", "app", web_pod("a1"), replicas=2), service("app", "10.43.0.80"))
     cluster.wait_for_pods(2, "app")
 
@@ -334,7 +312,7 @@ def test_harmless_events_send_nothing(module_bench, release):
 
         cluster.kubectl("set", "env", "deployment/app", "VERSION=2")
         cluster.kubectl("rollout", "status", "deployment/app")
-        test_upgrade_command.upgrade(cluster, release("second"))
+        upgrades.upgrade(cluster, release("second"))
         cluster["s1"].skiff("drain", "a1", "--delete-emptydir-data")
 
         time.sleep(HOLD_SECONDS)

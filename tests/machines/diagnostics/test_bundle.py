@@ -3,12 +3,11 @@
 import base64
 import json
 import re
-import tarfile
-import uuid
 
 import pytest
 
 from harness.bench import BINARY, IMAGE, SUSPECTED, Cluster, conditions, wait_until
+from harness.support_bundle import bundle
 from harness.systemd_machine import SystemdMachine
 
 ADMISSION = "admissionregistration.k8s.io/v1"
@@ -19,17 +18,6 @@ CANARY = "c4nary"
 @pytest.fixture(scope="module")
 def cluster(module_bench):
     return Cluster(module_bench, agents=1, server_flags=[f"--s3-access-key={CANARY}1", "--s3-secret-key", f"{CANARY}2"])
-
-
-def bundle(machine, *flags):
-    """Creates a bundle on a machine, and returns the text of each file by its path."""
-    name = f"{uuid.uuid4()}.tar.gz"
-    machine.run("env", "HOME=/run", BINARY, "doctor", "--bundle", f"/var/lib/{name}", *flags)
-
-    path = machine.var_lib / name
-    assert path.stat().st_mode & 0o777 == 0o600
-    with tarfile.open(path, "r:gz") as tar:
-        return {entry.name.removeprefix("skiff-bundle/"): tar.extractfile(entry).read().decode() for entry in tar}
 
 
 def named(kind, name, api_version="v1", **fields):

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from diagnostics.test_timeline import deploy_web
 from harness.bench import BINARY, PATIENT_SECONDS, Bench, Cluster, Machine, Traffic, http_get, network_of, wait_until
 from harness.browser import Dashboard, expect
+from harness.shop import Shop
 from harness.tenants import tenant_kubeconfig
-from journeys.test_shop import Shop
+from harness.timeline import deploy_web
 
 pytestmark = pytest.mark.long
 

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from harness.bench import Cluster, wait_until, web_pod, workload
-from installation.test_install import fails, status
+from harness.install_command import fails, status
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 

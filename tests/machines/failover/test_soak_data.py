@@ -18,8 +18,8 @@ import pytest
 
 from harness import postgres
 from harness.bench import BINARY, KUBECTL, SUBNET, conditions, is_ready, wait_until, web_pod, workload
+from harness.install_command import fails, join_flags, status
 from harness.systemd_machine import SystemdMachine
-from installation.test_install import fails, join_flags, status
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 

@@ -7,13 +7,16 @@ import re
 import shutil
 import subprocess
 
-from harness.bench import BINARY, ENVIRONMENT, ROOT, network_of
+from harness.bench import BINARY, ENVIRONMENT, ROOT, network_of, wait_until
 from harness.tools import fail_without
 
 CHROMIUM = os.environ.get("SKIFF_CHROMIUM") or shutil.which("chromium")
 AXE = ROOT / "cli/dashboard/web/node_modules/axe-core/axe.min.js"
 FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
 TIMEOUT_MS = 60_000
+
+MARKUP = '"><img src=x onerror=alert(1) class=planted><script>alert(2)</script>{{7*7}}'
+ESCAPES = "\x1b[31mred\x1b]8;;http://example.com\x07link\x1b[2J\u202e"
 
 
 def read_link(process):
@@ -99,3 +102,19 @@ class Dashboard:
 
     def screenshot(self, path, **options):
         self.page.screenshot(path=path, **options)
+
+
+def inspect(dashboard, name):
+    """Checks the current view with axe, and that it fits a phone."""
+    page, directory = dashboard.page, os.environ.get("SKIFF_SCREENSHOTS")
+    dashboard.check_accessibility()
+    for width, theme in ((360, "dark"), (1280, "light")):
+        page.set_viewport_size({"width": width, "height": 800})
+        wait_until(f"{name} fits {width} px", lambda w=width: page.evaluate("document.body.scrollWidth") <= w)
+        if directory:
+            dashboard.set_theme(theme)
+            dashboard.screenshot(f"{directory}/{name}-{width}.png", full_page=True)
+
+
+def press(scope, name):
+    scope.get_by_role("button", name=name, exact=True).click()

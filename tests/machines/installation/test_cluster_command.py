@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from harness.bench import BINARY, GATEWAY, IMAGE, unprobed_pod, wait_until, web_pod, workload, write_image
+from harness.install_command import CONFIG, main_pid, state
 from harness.workstation import CreatedCluster, Laptop, SshMachine, Workstation, boot_hosts
-from installation.test_install import CONFIG, main_pid, state
 
 pytestmark = pytest.mark.long
 

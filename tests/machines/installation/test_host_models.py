@@ -5,9 +5,9 @@ import json
 import pytest
 
 from harness.bench import BINARY, SUBNET
+from harness.install_command import CONFIG
 from harness.systemd_machine import SystemdMachine
 from harness.workstation import SshMachine, boot_hosts
-from installation.test_install import CONFIG
 
 pytestmark = pytest.mark.long
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from harness.bench import SUBNET, Cluster, http_get, network_of, run, wait_until, web_pod, workload
-from installation.test_install import fails
+from harness.install_command import fails
 
 
 def boot_at(machine, octet, *arguments):

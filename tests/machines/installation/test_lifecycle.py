@@ -13,10 +13,10 @@ import pytest
 
 from harness.bench import BINARY, KUBECTL, ROOT, Traffic, http_get, run, wait_until
 from harness.build_cache import wordpress_build_cache
+from harness.install_command import join_flags, main_pid, state, status
 from harness.systemd_machine import SystemdMachine
 from harness.tools import require_programs
-from installation.test_install import join_flags, main_pid, state, status
-from upgrades.test_upgrade_command import release_of, running
+from harness.upgrades import release_of, running
 
 pytestmark = pytest.mark.long
 

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from harness.bench import BINARY, Cluster, wait_until
+from harness.install_command import fails, join_flags
 from harness.systemd_machine import SystemdMachine
 from harness.tools import require_variable
-from installation.test_install import fails, join_flags
 
 RANGES = ["--cluster-cidr", "10.52.0.0/16", "--service-cidr", "10.53.0.0/16"]
 SETTINGS = "/skiff/admin/settings"

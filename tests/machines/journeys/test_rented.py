@@ -3,152 +3,23 @@
 Run it with `-s` to see the recovery times.
 """
 
-import contextlib
-import http.client
 import os
-import random
 import socket
-import ssl
-import struct
-import threading
 import time
-import uuid
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
-from typing import Any
 
 import pytest
 
 from benchmarks.recording import recording
-from harness.bench import GATEWAY, Bench, is_ready, network_of, wait_until
-from harness.installed_storage import SystemdStorageMachine
-from harness.providers import ZONE, Bind, Hetzner, Pebble, on
-from harness.rented import FLOATING_IP, Capture, Provider, RentedHost, route_floating_ip
-from harness.storage import CEPH_IMAGE, StorageCluster, ceph_archive
-from harness.workstation import CreatedCluster
-from journeys.test_shop import Shop
+from harness.bench import GATEWAY, Bench, network_of, wait_until
+from harness.providers import Bind, Hetzner, Pebble, on
+from harness.rented import FLOATING_IP, Capture, Provider, route_floating_ip
+from harness.rented_shop import HOST, PICTURE, Customers, Host, RentedCluster, Resolver, ready_pod
+from harness.shop import Shop
+from harness.storage import CEPH_IMAGE, ceph_archive
 
-HOST = f"shop.{ZONE}"
 TTL_SECONDS = 5
 RECOVERY_SECONDS = 15
-PAUSE_SECONDS = 0.25
-PICTURE = "a private picture"
 SECRETS = [PICTURE, "insert into orders", "swordfish", "blue-marlin", "/uploads/"]
-
-
-class Host(SystemdStorageMachine, RentedHost):
-    pass
-
-
-class RentedCluster(CreatedCluster, StorageCluster):
-    pass
-
-
-class Resolver:
-    """Keeps each answer for its whole TTL, and picks any of its addresses."""
-
-    def __init__(self) -> None:
-        self._addresses: list[str] = []
-        self._expires = 0.0
-
-    def __call__(self) -> str:
-        if time.monotonic() >= self._expires:
-            labels = b"".join(bytes([len(label)]) + label.encode() for label in HOST.split("."))
-            query = bytes.fromhex("00010100 00010000 00000000") + labels + bytes.fromhex("00 0001 0001")
-            with socket.socket(type=socket.SOCK_DGRAM) as client:
-                client.settimeout(5)
-                client.sendto(query, (GATEWAY, 53))
-                answer = client.recv(512)
-
-            records = list(struct.iter_unpack("!6xI2x4s", answer[len(query) :][: 16 * answer[7]]))
-            self._addresses = [socket.inet_ntoa(address) for _, address in records]
-            self._expires = time.monotonic() + records[0][0]
-        return random.choice(self._addresses)
-
-
-@dataclass
-class Order:
-    started: float
-    finished: float
-    name: str | None
-    error: str | None
-
-
-class Customers:
-    """They order, or only view the page, over HTTPS at a fixed rate. None repeats a request or tries another address."""
-
-    def __init__(self, provider: Provider, pebble: Pebble, find_address: Callable[[], str], buy: bool = True) -> None:
-        self._buy = buy
-        self.orders: list[Order] = []
-        self._pid = provider.client.pid
-        self._tls = ssl.create_default_context(cafile=pebble.root())
-        self._find_address = find_address
-
-    def _order(self) -> None:
-        started = time.monotonic()
-        name = error = None
-        try:
-            with contextlib.closing(http.client.HTTPConnection(HOST)) as connection:
-                connection.sock = socket.create_connection((self._find_address(), 443), 30)
-                connection.sock = self._tls.wrap_socket(connection.sock, server_hostname=HOST)
-                picture = f"{PICTURE} {uuid.uuid4()}" if self._buy else None
-                connection.request("POST" if picture else "GET", "/", picture)
-                response = connection.getresponse()
-                body = response.read().decode().strip()
-            if response.status != 200:
-                raise OSError(f"HTTP {response.status} {body[:100]}")
-            name = body.removeprefix("/uploads/")
-        except (OSError, IndexError, http.client.HTTPException) as failure:
-            error = f"{time.strftime('%T', time.gmtime())} {failure!r}"
-        self.orders.append(Order(started, time.monotonic(), name, error))
-
-    def _generate(self, stop: threading.Event) -> None:
-        with network_of(self._pid), ThreadPoolExecutor(256) as pool:
-            while not stop.wait(PAUSE_SECONDS):
-                pool.submit(self._order)
-
-    @contextlib.contextmanager
-    def shopping(self) -> Iterator[None]:
-        stop = threading.Event()
-        thread = threading.Thread(target=self._generate, args=(stop,), daemon=True)
-        thread.start()
-        try:
-            self.wait_for_orders(4)
-            yield
-            self.wait_for_orders(40)
-        finally:
-            stop.set()
-            thread.join()
-
-    def since(self, start: float) -> list[Order]:
-        return [order for order in self.orders if order.started > start]
-
-    def wait_for_orders(self, count: int) -> None:
-        start = time.monotonic()
-
-        def have_succeeded() -> bool:
-            if sum(not order.error for order in self.since(start)) < count:
-                raise OSError(self.errors(start)[-3:])
-            return True
-
-        wait_until(f"{count} orders succeed", have_succeeded, 120)
-
-    def errors(self, start: float) -> list[str]:
-        return [order.error for order in self.since(start) if order.error]
-
-    def recovery(self, cut: float) -> float:
-        """The time until the first commit of those orders that began after the last one that failed."""
-        last_failure = max([cut, *(order.started for order in self.since(cut) if order.error)])
-        return min(order.finished for order in self.since(last_failure)) - cut
-
-
-def ready_pod(cluster: RentedCluster, service: str) -> Any:
-    def find() -> list[Any]:
-        pods = cluster.get(f"/api/v1/namespaces/shop/pods?labelSelector=compose.skiff.dev/service%3D{service}")["items"]
-        return [pod for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
-
-    return wait_until(f"{service} is Ready", find, 120)[0]
 
 
 def move_database(cluster: RentedCluster, host: Host) -> None:

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from harness import upgrades
 from harness.bench import BINARY, CLIENT, run
 from harness.release_server import HOST_BINARY, release_server
+from harness.upgrades import assert_runs, failure, start_cluster, undisturbed, without_agent_flag
 from harness.workstation import Laptop
-from upgrades import test_upgrade_command
-from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, undisturbed, without_agent_flag
 
 # The fixture.
-release = test_upgrade_command.release
+release = upgrades.release
 
 
 def earlier_client(bench):

@@ -16,9 +16,9 @@ from harness.manual import blocks
 from harness.providers import ZONE, Bind, Cloudflare, Pebble, on
 from harness.receiver import Receiver
 from harness.rented import Provider
+from harness.rented_shop import HOST, Customers, Host, RentedCluster, Resolver, ready_pod
+from harness.shop import PYTHON_MODULES
 from harness.storage import CEPH_IMAGE, ceph_archive
-from journeys.test_rented import HOST, Customers, Host, RentedCluster, Resolver, ready_pod
-from journeys.test_shop import PYTHON_MODULES
 
 PAGE = "tutorials/production"
 COMMANDS_MAX = 12

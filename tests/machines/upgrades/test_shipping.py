@@ -9,7 +9,7 @@ from harness.bench import BINARY, CLIENT, IMAGE, Cluster, wait_until
 from harness.compose import Project, service
 from harness.compose_updates import SERVE, START_FIRST, app
 from harness.tools import require_variable
-from upgrades.test_stored_data import restart
+from harness.upgrades import restart
 
 pytestmark = pytest.mark.long
 

@@ -9,25 +9,14 @@ import tarfile
 
 import pytest
 
-from diagnostics.test_alerts import alerts, crashing, history, wait_for
+from harness.alerts import alerts, crashing, history, wait_for
 from harness.bench import BINARY, Cluster, wait_until
 from harness.compose import IDLE, Project, service
 from harness.receiver import Receiver
 from harness.tools import require_variable
+from harness.upgrades import restart
 
 pytestmark = pytest.mark.long
-
-
-def restart(cluster, binary):
-    server = cluster["s1"]
-    wanted = "skiff://" + cluster.bench.run(binary, "--version").stdout.split()[1]
-    server.restart(binary=binary)
-
-    def version():
-        return cluster.get("/api/v1/nodes/s1")["status"]["nodeInfo"]["containerRuntimeVersion"]
-
-    wait_until("the node has restarted", lambda: version() == wanted)
-    cluster.wait_for_agent(server)
 
 
 def test_a_project_of_0_4_keeps_its_pods_releases_logs_and_backups(bench):

@@ -9,8 +9,8 @@ import shutil
 import pytest
 
 from harness.bench import IMAGE, Cluster, is_ready, wait_until, web_pod, workload
+from harness.install_command import fails, join_flags, run_pods, status
 from harness.systemd_machine import SystemdMachine
-from installation.test_install import fails, join_flags, run_pods, status
 
 VOLUMES = "/var/lib/skiff/agent/volumes"
 # Logs the pod's UID, and goes on for three seconds after SIGTERM.
