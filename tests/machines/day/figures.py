@@ -5,7 +5,9 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
-from day.observations import Observations, Process
+from day.observations import Observations, Period, Process
+
+_BACKUP_SECONDS = 30
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,12 @@ _LEVELS: dict[str, Callable[[Process], float]] = {
 }
 
 
+def _backs_up(seen: Observations, machine: str, period: Period) -> bool:
+    """A server takes its scheduled backups at any time, and logs each when it is complete."""
+    ends = (line.time for line in seen.journal if line.machine == machine and "took a backup" in line.text)
+    return any(period.start <= end <= period.end + _BACKUP_SECONDS for end in ends)
+
+
 def _cpu(seen: Observations) -> Iterator[Figure]:
     used: dict[str, float] = collections.defaultdict(float)
     for earlier, later in itertools.pairwise(seen.samples):
@@ -50,7 +58,8 @@ def _cpu(seen: Observations) -> Iterator[Figure]:
 
     for rest in seen.rests:
         for (machine, role), seconds in _increase(rest.before, rest.after, _cpu_seconds).items():
-            yield Figure(f"{role}: CPU time at rest, ms per second", machine, 1000 * seconds / rest.period.seconds)
+            if role != "server" or not _backs_up(seen, machine, rest.period):
+                yield Figure(f"{role}: CPU time at rest, ms per second", machine, 1000 * seconds / rest.period.seconds)
 
 
 def _levels(seen: Observations) -> Iterator[Figure]:

@@ -156,6 +156,15 @@ def test_a_good_day_has_no_fault() -> None:
     assert judge.verdict(good_day()) == {}
 
 
+def test_a_scheduled_backup_excuses_only_its_server() -> None:
+    for role, machine, is_excused in [("server", "s1", True), ("server", "s2", False), ("proxy", "s1", False)]:
+        seen = good_day()
+        in_last_rest(role, cpu_seconds=2)(seen)
+        seen.journal.append(Line(102, machine, "took a backup"))
+
+        assert (judge.verdict(seen) == {}) == is_excused, (role, machine)
+
+
 @pytest.mark.parametrize(("check", "sentence", "plant"), FAULTS, ids=[sentence for _, sentence, _ in FAULTS])
 def test_a_planted_fault_fails_only_its_check(check: str, sentence: str, plant: Plant) -> None:
     seen = good_day()
