@@ -51,8 +51,12 @@ def _backs_up(seen: Observations, machine: str, period: Period) -> bool:
 def _cpu(seen: Observations) -> Iterator[Figure]:
     used: dict[str, float] = collections.defaultdict(float)
     for earlier, later in itertools.pairwise(seen.samples):
+        # A hog's helper writes its flood of logs, which is no cost of the visitors' requests.
+        period = Period(earlier.period.start, later.period.end)
+        has_hog = any(action.faults and action.period.overlaps(period) for action in seen.actions)
+
         for (_, role), seconds in _increase(earlier.processes, later.processes, _cpu_seconds).items():
-            used[role] += seconds
+            used[role] += 0 if has_hog and role == "helper" else seconds
     for role, seconds in used.items():
         yield Figure(f"{role}: CPU time per request, ms", "all machines", 1000 * seconds / max(len(seen.requests), 1))
 

@@ -16,6 +16,8 @@ from harness.bench import BINARY, IMAGE, is_ready, wait_until, workload
 _PATIENCE_SECONDS = 400
 # A server whose disk is full stores no images and no complete backup.
 _OF_A_FULL_DISK = ("NotBackedUp", "BackupFailing", "ImagesMissing")
+# A program that fills memory again after each restart also keeps a core busy.
+_OF_ALLOCATING = ("CpuSaturated",)
 
 
 @dataclass(frozen=True)
@@ -31,9 +33,9 @@ class Hog:
 
 
 HOGS = [
-    Hog("slow-leak", "s1", hogs.leak(10), ("NodePressure",)),
-    Hog("fast-leak", "s2", hogs.leak(200), ("NodePressure",)),
-    Hog("burst", "s3", hogs.burst(100), ("NodePressure",)),
+    Hog("slow-leak", "s1", hogs.leak(10), ("NodePressure",), _OF_ALLOCATING),
+    Hog("fast-leak", "s2", hogs.leak(200), ("NodePressure",), _OF_ALLOCATING),
+    Hog("burst", "s3", hogs.burst(100), ("NodePressure",), _OF_ALLOCATING),
     Hog("busy-threads", "s2", hogs.BUSY_THREADS, ("CpuSaturated",)),
     Hog("log-flood", "s1", hogs.LOG_FLOOD, ("CpuSaturated", "DiskBusy")),
     Hog("write-flood", "s3", hogs.WRITE_FLOOD, ("DiskBusy", "CpuSaturated")),
