@@ -157,6 +157,7 @@ def test_a_colleague_deploys_without_the_env_file(cluster):
     with open_streams(cluster, project) as streams:
         access(cluster, "shop", "revoke", "ci")
         wait_until("the streams have ended", lambda: all(stream.poll() is not None for stream in streams))
+        assert all(stream.returncode for stream in streams if "exec" in stream.args)
     access(cluster, "shop", "grant", "ci")
     assert "Unauthorized; the credential has expired, was revoked" in project("ps", check=False).stderr
 

@@ -87,10 +87,11 @@ impl Access {
         }
 
         let finished = CancellationToken::new();
-        let revoked = if is_upgrade { connection.severed.clone() } else { CancellationToken::new() };
-        tokio::spawn(
-            finished.clone().run_until_cancelled_owned(self.enforce(revoked.clone(), connection.close.clone())),
-        );
+        let (revoked, close) = match is_upgrade {
+            true => (connection.revoked.clone(), connection.severed.clone()),
+            false => (CancellationToken::new(), connection.close.clone()),
+        };
+        tokio::spawn(finished.clone().run_until_cancelled_owned(self.enforce(revoked.clone(), close)));
 
         let guard = finished.drop_guard();
         if is_upgrade {

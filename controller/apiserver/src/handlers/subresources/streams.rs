@@ -3,7 +3,7 @@
 use super::container;
 use crate::components::call::Call;
 use crate::handlers::state::State;
-use crate::protocol::memory_budget::Account;
+use crate::protocol::memory_budget::{Account, Connection};
 use crate::protocol::node::NodeRequest;
 use crate::protocol::stream::upgrade::Upgrade;
 use crate::protocol::stream::{forward, remote, route};
@@ -45,8 +45,9 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
         }
     };
 
+    let revoked = parts.extensions.get::<Connection>().map(|connection| connection.revoked.clone()).unwrap_or_default();
     let upgrade = Upgrade::take(parts, remote::WEBSOCKET, remote::SPDY).await?;
     let stream = state.dialer.nodes.open(&node, request).await?;
     let streams = remote::RequestedStreams { stdin, stdout, stderr, tty };
-    Ok(remote::start(upgrade, stream, streams))
+    Ok(remote::start(upgrade, stream, streams, revoked))
 }

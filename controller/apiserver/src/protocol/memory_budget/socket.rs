@@ -19,6 +19,8 @@ const MESSAGE_COPIES: usize = 2;
 pub struct Connection {
     /// Closes the connection, unless it was upgraded.
     pub close: CancellationToken,
+    /// The user of an upgraded connection has lost access, and has a moment to be told before it is severed.
+    pub revoked: CancellationToken,
     /// Fails all further reads and writes, which also ends an upgraded connection.
     pub severed: CancellationToken,
     upgraded: Arc<Mutex<Upgraded>>,

@@ -20,6 +20,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// WebSocket subprotocols in order of preference. The last applies if the client names none.
 pub const WEBSOCKET: &[&str] = &[
@@ -64,21 +65,26 @@ impl RequestedStreams {
     }
 }
 
-pub fn start(upgrade: Upgrade, node: NodeStream, requested: RequestedStreams) -> Response {
+/// The command counts as failed once `revoked` is cancelled.
+pub fn start(upgrade: Upgrade, node: NodeStream, requested: RequestedStreams, revoked: CancellationToken) -> Response {
     match upgrade {
         Upgrade::WebSocket(upgrade, protocol) => {
-            upgrade.on_upgrade(move |socket| websocket(socket, node, requested, ChannelProtocol::of(protocol)))
+            upgrade.on_upgrade(move |socket| websocket(socket, node, requested, ChannelProtocol::of(protocol), revoked))
         }
         Upgrade::Spdy(on_upgrade, protocol) => {
-            switch_to_spdy(on_upgrade, protocol, move |session| spdy(session, node, requested))
+            switch_to_spdy(on_upgrade, protocol, move |session| spdy(session, node, requested, revoked))
         }
     }
 }
 
-/// The status sent when the node's stream ends without an exit status.
-fn lost_status() -> Bytes {
-    let status = Status::internal_error("the stream to the node ended before the command did");
-    Bytes::from(status.to_value().to_string())
+/// The node's next frame. Without an exit status kubectl reports success, so any other end becomes a failure.
+async fn next_frame(node: &mut mpsc::Receiver<Frame>, revoked: &CancellationToken) -> Frame {
+    let failure = match revoked.run_until_cancelled(node.recv()).await {
+        Some(Some(frame)) => return frame,
+        Some(None) => Status::internal_error("the stream to the node ended before the command did"),
+        None => Status::forbidden("", "", "", "the command was cut off, because your access has ended"),
+    };
+    Frame { channel: channel::ERROR, data: Bytes::from(failure.to_value().to_string()) }
 }
 
 /// Whether to forward a client frame. `supports_close` is true if the protocol has channel 255.
@@ -91,7 +97,13 @@ fn accepts(frame: &Frame, requested: RequestedStreams, supports_close: bool) -> 
     }
 }
 
-async fn websocket(mut socket: WebSocket, node: NodeStream, requested: RequestedStreams, protocol: ChannelProtocol) {
+async fn websocket(
+    mut socket: WebSocket,
+    node: NodeStream,
+    requested: RequestedStreams,
+    protocol: ChannelProtocol,
+    revoked: CancellationToken,
+) {
     // An empty message on the client's first channel signals that the command is connected.
     if socket.send(protocol.encode(requested.first_output_channel(), &[])).await.is_err() {
         return;
@@ -101,7 +113,7 @@ async fn websocket(mut socket: WebSocket, node: NodeStream, requested: Requested
     let (mut sink, mut source) = socket.split();
     let NodeStream { send, mut receive } = node;
     let output = async {
-        if !to_client(&mut receive, &mut sink, requested, protocol).await {
+        if !to_client(&mut receive, &mut sink, requested, protocol, &revoked).await {
             // The client has left, but input that it sent before may still be unread.
             receive.close();
             std::future::pending::<()>().await;
@@ -154,11 +166,12 @@ async fn to_client(
     sink: &mut SplitSink<WebSocket, Message>,
     requested: RequestedStreams,
     protocol: ChannelProtocol,
+    revoked: &CancellationToken,
 ) -> bool {
     let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         let frame = tokio::select! {
-            frame = node.recv() => frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost_status() }),
+            frame = next_frame(node, revoked) => frame,
             _ = pings.tick() => {
                 if sink.send(Message::Ping(Bytes::new())).await.is_err() {
                     return false;
@@ -214,7 +227,7 @@ async fn streams(session: &mut Session, requested: RequestedStreams) -> Option<H
     Some(accepted)
 }
 
-async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedStreams) {
+async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedStreams, revoked: CancellationToken) {
     let Ok(Some(streams)) = tokio::time::timeout(STREAMS_WAIT_MAX, streams(&mut session, requested)).await else {
         return;
     };
@@ -240,8 +253,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
                 }
                 session.ping();
             }
-            frame = node.receive.recv() => {
-                let frame = frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost_status() });
+            frame = next_frame(&mut node.receive, &revoked) => {
                 if let Some(output) = outputs.get(&frame.channel)
                     && output.data(frame.data).await.is_err()
                 {
