@@ -13,12 +13,10 @@ static HAS_TCP_DIAG: AtomicBool = AtomicBool::new(false);
 
 /// Each socket's protocol, `TCP` or `UDP`, and address.
 pub fn read() -> io::Result<Vec<(&'static str, SocketAddr)>> {
-    let mut listeners = Vec::new();
-    for (protocol, state) in [("TCP", TCP_LISTEN), ("UDP", UDP_UNCONNECTED)] {
-        let found = from_tables(&format!("/proc/net/{}", protocol.to_lowercase()), state)?;
-        listeners.extend(found.into_iter().map(|address| (protocol, address)));
-    }
-    Ok(listeners)
+    // The table of TCP sockets costs milliseconds even while it is empty.
+    let Listeners { tcp, udp } = of_process(std::process::id().cast_signed(), true)?;
+    let tcp = tcp.into_iter().map(|address| ("TCP", SocketAddr::new(address.ip().to_canonical(), address.port())));
+    Ok(tcp.chain(udp.into_iter().map(|address| ("UDP", address))).collect())
 }
 
 /// The listening sockets of a network namespace.

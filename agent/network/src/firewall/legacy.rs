@@ -17,9 +17,13 @@ type Info = [u8; 84];
 
 /// Whether the calling thread's namespace has the table. Any other query would create it.
 pub fn is_loaded(family: Family) -> bool {
+    has_table(family, "filter")
+}
+
+fn has_table(family: Family, table: &str) -> bool {
     let file = if family == Family::Ipv4 { "ip_tables_names" } else { "ip6_tables_names" };
     let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-    names.lines().any(|name| name == "filter")
+    names.lines().any(|name| name == table)
 }
 
 /// A value that changes when a rule is added or removed.
@@ -49,6 +53,12 @@ pub fn reconcile(family: Family, hook: Hook, repairs: &mut Repairs) {
 /// All rules of the table, as `iptables -S` prints them.
 pub fn list(family: Family) -> Result<String> {
     tool::run(&program(base(family))?, &["-w", "2", "-S"])
+}
+
+/// The same for each loaded table that has a prerouting chain.
+pub fn list_prerouting_tables(family: Family) -> Result<Vec<String>> {
+    let loaded = ["raw", "mangle"].into_iter().filter(|table| has_table(family, table));
+    loaded.map(|table| tool::run(&program(base(family))?, &["-w", "2", "-t", table, "-S"])).collect()
 }
 
 /// Adds or removes the first rule of the forward chain, which accepts traffic inside the cluster.

@@ -289,7 +289,7 @@ impl Firewall<'_> {
                 denials::exempt(&mut self.nft, &chains, scope, repairs)?;
             }
             marked.denials = denials::enforcement(&chains, scope, may_accept);
-            (self.on_effects)(Effects::of(chains, scope));
+            (self.on_effects)(Effects::of(chains, denials::read_prerouting(&mut self.nft), scope));
         }
 
         // A table from partial knowledge would shut out the other nodes, and open the ports that the host denies.

@@ -63,9 +63,8 @@ pub struct Effects {
 }
 
 impl Effects {
-    pub(super) fn of(chains: Vec<HostChain>, scope: &Scope) -> Effects {
+    pub(super) fn of(chains: Vec<HostChain>, mut restrictions: Restrictions, scope: &Scope) -> Effects {
         let bypasses = bypasses(&chains, scope);
-        let mut restrictions = Restrictions::default();
         for chain in &chains {
             restrictions.add(chain.hook, &chain.steps);
         }
@@ -117,6 +116,38 @@ pub fn read(nft: &mut Nft, scope: &Scope, repairs: &mut Repairs) -> Result<Vec<H
         }
     }
     Ok(found)
+}
+
+/// The denials of prerouting chains, which the kernel applies to published ports by itself.
+pub fn read_prerouting(nft: &mut Nft) -> Restrictions {
+    // A failure must not keep the other denials from being applied.
+    try_read_prerouting(nft).unwrap_or_else(|error| {
+        tracing::debug!("cannot read the firewall's prerouting chains, so no published port accepts IPv6: {error:#}");
+        Restrictions::unknown()
+    })
+}
+
+fn try_read_prerouting(nft: &mut Nft) -> Result<Restrictions> {
+    let family = Family::Ipv4;
+    let mut restrictions = Restrictions::default();
+    let mut bases = nft.filter_chains()?;
+    bases.retain(|base| {
+        base.hook == libc::NF_INET_PRE_ROUTING as u32
+            && nftables::is_firewall(&base.table)
+            && [Family::Inet, family].contains(&base.table.family)
+    });
+
+    // Like an input chain, one that runs before NAT has the published port. A later one is rare.
+    for base in &bases {
+        let devices = Rt::open()?.links()?.into_iter().map(|link| (link.index, link.name)).collect();
+        let chains = Reader { nft, table: &base.table, family, devices: &devices }.chains(&base.name)?;
+        restrictions.add(Hook::Input, &plan::steps(&chains, &base.name));
+    }
+
+    for listing in legacy::list_prerouting_tables(family)? {
+        restrictions.add(Hook::Input, &plan::steps(&from_legacy::parse(&listing), "PREROUTING"));
+    }
+    Ok(restrictions)
 }
 
 impl HostChain {

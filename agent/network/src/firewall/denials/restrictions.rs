@@ -16,6 +16,11 @@ impl Restrictions {
         self.0.extend(denials.map(|denial| (hook, denial.into_iter().cloned().collect())));
     }
 
+    /// Rules that cannot be read may restrict any port.
+    pub(super) fn unknown() -> Restrictions {
+        Restrictions(vec![(Hook::Input, Vec::new())])
+    }
+
     /// A forward chain sees the pod's port, which is `None` if the Service names it.
     pub fn apply_to(&self, protocol: Protocol, port: u16, pod_port: Option<u16>) -> bool {
         self.0.iter().any(|(hook, conditions)| {
