@@ -102,7 +102,7 @@ pub use account::{MANAGER, account};
 pub use action::{Action, Context, EndpointProgrammed, EventNote, Plan, PodRange, Settings};
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
-pub use external::{acme, claims, gateway, harmless, ports, records, sites, unserved};
+pub use external::{acme, gateway, harmless, new_sites, ports, records, sites, unserved};
 pub use liveness::{Liveness, NodeLiveness, Stage};
 pub use nodes::{NODE_LOST, is_being_fenced, is_ready as is_node_ready};
 pub use order::chains;

@@ -10,7 +10,7 @@ use http::Request;
 use http::header::HOST;
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Permission, PermissionCheck, PortCheck, TakenPort};
-use skiff_reconcile::claims::ingress_owners;
+use skiff_reconcile::new_sites;
 use skiff_reconcile::ports::requests::{Occupancy, Requester, Sockets, Verdict};
 use skiff_reconcile::ports::{Holder, PortConflict};
 use skiff_routes::claims::{CHECK, Claims, Conflict, Conflicts, PortClaim};
@@ -42,7 +42,7 @@ async fn check(call: Call<Claims, String>) -> Result<Conflicts, Status> {
     let found = evaluate(&server, namespace, claims, is_administrator).await?;
 
     let mut naming = Naming { may, is_administrator, readable: BTreeMap::new() };
-    let mut conflicts = Conflicts::default();
+    let mut conflicts = Conflicts { proxy_ports: found.proxy_ports, ..Conflicts::default() };
     for (index, Verdict { holder, is_rejected }) in found.ports {
         conflicts.ports.push(Conflict { index, holder: naming.of_holder(&holder).await, is_rejected });
     }
@@ -132,6 +132,7 @@ struct Found {
     ports: Vec<(usize, Verdict)>,
     /// With the namespace that owns the host.
     hosts: Vec<(usize, String)>,
+    proxy_ports: Vec<String>,
     silent_nodes: Vec<String>,
 }
 
@@ -170,14 +171,15 @@ fn decide(view: &View, sockets: &Sockets, who: &Requester<'_>, claims: &Claims) 
         Some((index, occupancy.verdict(who, &claim.protocol, claim.address, claim.is_in_range)?))
     });
 
-    let owners = ingress_owners(view);
-    let hosts = claims.hosts.iter().enumerate();
-    let hosts = hosts.filter_map(|(index, host)| Some((index, owners.rival(host, &[who.namespace])?.to_owned())));
+    let rivals = new_sites::rivals(view, &claims.hosts, who.namespace);
+    let hosts = rivals.into_iter().enumerate().filter_map(|(index, rival)| Some((index, rival?)));
+    let captured = if claims.hosts.is_empty() { Vec::new() } else { new_sites::captured_ports(view, who.namespace) };
 
     let is_silent = |name: &String| !claims.ports.is_empty() && !sockets.contains_key(name);
     Found {
         ports: ports.collect(),
         hosts: hosts.collect(),
+        proxy_ports: captured.iter().map(|conflict| conflict.shown_in(who.namespace)).collect(),
         silent_nodes: ready_nodes(view).filter(is_silent).collect(),
     }
 }

@@ -34,6 +34,8 @@ pub struct PortClaim {
 pub struct Conflicts {
     pub ports: Vec<Conflict>,
     pub hosts: Vec<Conflict>,
+    /// Says for each of the proxy's ports which pods take it on some node. Empty unless there are hosts.
+    pub proxy_ports: Vec<String>,
     /// The nodes whose programs could not be checked. Empty for a user who may not list nodes.
     pub silent_nodes: Vec<String>,
 }

@@ -91,11 +91,12 @@ def test_a_project_gets_the_free_ports_and_learns_who_has_the_others(cluster):
     # A port accepts IPv6 unless it names an IPv4 address or the firewall restricts it.
     wait_for_page(cluster, IPV6, 3001, "hello")
     assert page(cluster, IPV6, 3000) is None
-    s1.sh("nft add table ip host; nft add chain ip host input '{ type filter hook input priority 0; }'")
-    s1.sh("nft add rule ip host input ip saddr 198.51.100.0/24 tcp dport 3001 drop")
-    wait_for_page(cluster, IPV6, 3001, None)
-    s1.sh("nft delete table ip host")
-    wait_for_page(cluster, IPV6, 3001, "hello")
+    for hook in ("input", "prerouting"):
+        s1.sh(f"nft add table ip host; nft add chain ip host rules '{{ type filter hook {hook} priority -300; }}'")
+        s1.sh("nft add rule ip host rules ip saddr 198.51.100.0/24 tcp dport 3001 drop")
+        wait_for_page(cluster, IPV6, 3001, None)
+        s1.sh("nft delete table ip host")
+        wait_for_page(cluster, IPV6, 3001, "hello")
 
     first.services["web"]["ports"] = ["3000:8080"]
     assert "also accepts IPv6 on 3000/tcp" in first("up").stderr
@@ -133,3 +134,11 @@ def test_gateways_share_a_host_across_nodes_and_a_host_port_is_reported(cluster)
     cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "other", "name": "port"}, "spec": pod})
     [problem] = wait_until("the site is degraded", lambda: problems(cluster, "SiteDegraded"))
     assert "taken by pods of the namespace other, as a host port on a1" in problem["evidence"][0]
+
+    pod["containers"][0]["ports"][0]["hostPort"] = 80
+    cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "other", "name": "http"}, "spec": pod})
+    wait_for_page(cluster, cluster["a1"].address, 80, "http")
+    late = project_with_credential(
+        cluster, "late", {"web": service(SERVE, **{"x-skiff": {"host": "b.test", "port": 8080}})}
+    )
+    assert "port 80/TCP of the nodes is taken by pods of another namespace" in late("up").stderr

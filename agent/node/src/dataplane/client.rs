@@ -49,8 +49,8 @@ impl Client {
         Ok(Client { stream, pid, sent: None, sent_relays: None })
     }
 
-    /// Syncs the process to `tables` and `relays`; `None` leaves that part unchanged. Returns its status and whether anything
-    /// changed.
+    /// Syncs the process to `tables` and `relays`; `None` leaves that part unchanged. Returns its status and whether
+    /// anything changed.
     pub async fn sync(
         &mut self,
         tables: Option<Arc<Tables>>,

@@ -6,7 +6,8 @@
 //! soon as it has the cluster's state; the new process takes over the listening sockets and the old one drains
 //! (docs/tasks/upgrade.md).
 //!
-//! This file, `client` and `relays` run in the agent. `protocol`, `debug` and `sites` are shared. The rest run in the process.
+//! This file, `client` and `relays` run in the agent. `protocol`, `debug` and `sites` are shared. The rest run in the
+//! process.
 
 mod client;
 mod debug;

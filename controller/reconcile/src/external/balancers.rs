@@ -88,7 +88,7 @@ impl Controller for LoadBalancers {
 
         let nodes = serving_nodes(context);
         let all_addresses = with_virtual_ip(context, nodes.iter().cloned());
-        for grant in PortTable::new(context.view).grants {
+        for grant in PortTable::new(context.view, gateway::ports(context.view)).grants {
             plan.actions.extend(port_taken_event(context.view, &grant));
 
             // The holder of the virtual IP may have none of the Service's pods.

@@ -3,10 +3,10 @@
 
 use super::gateway::{Gateway, Route};
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH, wildcards_over};
 use skiff_types::meta::annotation;
 use skiff_view::{Identity, Resource, View};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Claim<'a> {
     /// Empty means any host.
@@ -18,6 +18,8 @@ pub(super) struct Claim<'a> {
     pub port: Option<u16>,
     /// Whether its Gateway has its own addresses.
     pub is_dedicated: bool,
+    /// Whether it is served on the addresses of all nodes.
+    is_everywhere: bool,
     share_with: &'a str,
 }
 
@@ -43,9 +45,27 @@ pub(super) fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Cl
     (owners, rejected)
 }
 
-/// The owners among the Ingresses, which decide whether the nodes serve the rules of another.
-pub fn ingress_owners(view: &View) -> Owners<'_> {
-    resolve_owners(of_ingresses(view)).0
+/// The named hosts that Gateways have on each port of all nodes, with the time and the namespace of the oldest claim.
+pub(super) struct GatewayHosts<'a>(BTreeMap<(u16, String), (i64, &'a str)>);
+
+impl<'a> GatewayHosts<'a> {
+    pub fn new(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> GatewayHosts<'a> {
+        let mut oldest = BTreeMap::new();
+        for claim in of_gateways(gateways, routes).into_iter().filter(|claim| claim.is_everywhere) {
+            let Some(port) = claim.port else { continue };
+            let found = (claim.since, claim.claimant.key.namespace.as_str());
+            let known = oldest.entry((port, claim.host.to_owned())).or_insert(found);
+            *known = found.min(*known);
+        }
+        GatewayHosts(oldest)
+    }
+
+    /// The other namespace that gets the requests on this port for an Ingress's host, which was claimed at `since`.
+    pub fn rival(&self, port: u16, host: &str, since: i64, namespace: &str) -> Option<&'a str> {
+        let mut nearest_first = [host.to_owned()].into_iter().chain(wildcards_over(host));
+        let &(claimed_at, owner) = nearest_first.find_map(|name| self.0.get(&(port, name)))?;
+        (!host.is_empty() && claimed_at < since && owner != namespace).then_some(owner)
+    }
 }
 
 pub(super) fn ingresses() -> Resource {
@@ -76,6 +96,7 @@ pub(super) fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
             claimant,
             port: None,
             is_dedicated: false,
+            is_everywhere: true,
             share_with,
         }));
     }
@@ -102,6 +123,7 @@ pub(super) fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_
             claimant,
             port: Some(port),
             is_dedicated: dedicated.is_some(),
+            is_everywhere: dedicated.is_none() && listener.addresses.is_empty(),
             share_with: annotation(&gateway.object.json, SHARE_WITH).unwrap_or_default(),
         };
         if !listener.host.is_empty() {

@@ -21,12 +21,10 @@ pub(super) fn events(view: &View) -> Vec<Action> {
     }
 
     let events = with_external_ips.into_iter().filter_map(|(key, ips)| {
-        let (ip, owner) = ips.iter().find_map(|ip| {
-            let owners = assigned.get(&ip.parse().ok()?).filter(|owners| !owners.contains(key.namespace.as_str()))?;
-            Some((ip, owners.first()?))
-        })?;
+        let is_foreign = |ip: IpAddr| assigned.get(&ip).is_some_and(|owners| !owners.contains(key.namespace.as_str()));
+        let ip = ips.iter().find(|ip| ip.parse().is_ok_and(is_foreign))?;
         let message =
-            format!("externalIP {ip} is not served: a load balancer in namespace {owner} has it; choose another");
+            format!("externalIP {ip} is not served: a load balancer in another namespace has it; choose another");
         let identity = view.identity_at(&Resource::new("", "v1", "services"), key)?;
         EventNote::warning(identity, "Service", "AddressTaken", message).once(view)
     });

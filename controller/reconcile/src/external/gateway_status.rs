@@ -182,12 +182,12 @@ fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'
         let (older, younger) = if gateway.since < ingress.since { (gateway, ingress) } else { (ingress, gateway) };
         let is_first_warning = warned.insert(&younger.claimant.uid);
         if is_first_warning {
-            let message = format!(
-                "the {} {} claimed {} first and receives its requests on the shared ports",
-                older.kind,
-                older.claimant.key,
-                if older.host.is_empty() { "any host" } else { older.host }
-            );
+            let holder = match older.claimant.key.namespace == younger.claimant.key.namespace {
+                true => format!("the {} {}", older.kind, older.claimant.key),
+                false => "another namespace".into(),
+            };
+            let host = if older.host.is_empty() { "any host" } else { older.host };
+            let message = format!("{holder} claimed {host} first and receives its requests on the shared ports");
             actions.extend(EventNote::warning(younger.claimant, younger.kind, "HostTaken", message).once(view));
         }
     }

@@ -124,10 +124,10 @@ pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, conflicts: &[P
     });
 
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
-    let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, owner)| {
+    let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, _)| {
         let host = if claim.host.is_empty() { "any host" } else { claim.host };
         let message = format!(
-            "{host} belongs to the namespace {owner}, which claimed it first: these rules are not served unless its Ingress lists this namespace in {SHARE_WITH}"
+            "{host} belongs to another namespace, which claimed it first: these rules are not served unless its Ingress lists this namespace in {SHARE_WITH}"
         );
         ("HostTaken", message)
     });

@@ -6,7 +6,7 @@
 
 pub mod acme;
 mod balancers;
-pub mod claims;
+mod claims;
 mod external_ips;
 pub mod gateway;
 #[cfg(test)]
@@ -23,6 +23,7 @@ mod gateway_tls_tests;
 pub mod harmless;
 mod ingress_problems;
 mod ingresses;
+pub mod new_sites;
 mod pools;
 #[cfg(test)]
 mod port_tests;
@@ -95,6 +96,12 @@ fn addresses(node: &Node) -> Vec<String> {
     };
     let preferred = |is_ipv6| first("InternalIP", is_ipv6).map(|own| first("ExternalIP", is_ipv6).unwrap_or(own));
     [false, true].into_iter().filter_map(preferred).map(|address| address.address.clone()).collect()
+}
+
+/// Whether a node reports this address as one of its own.
+pub fn has_address(node: &Node, ip: &str) -> bool {
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.any(|address| address.type_.ends_with("IP") && address.address == ip)
 }
 
 fn is_local(service: &Service) -> bool {

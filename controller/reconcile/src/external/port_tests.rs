@@ -100,7 +100,10 @@ fn no_sequence_of_edits_gives_a_port_two_owners_or_takes_one_away() {
 fn a_second_owner_in_a_status_loses_the_port() {
     let at = ["192.0.2.1"];
     let mut world = World::of([node(1, json!({})), service("first", 1, 81, &at), service("planted", 2, 81, &at)]);
-    assert_eq!(PortTable::new(&world.view).holder(&("TCP".into(), 81)), Some(Holder::Service(Key::new("d", "first"))));
+    assert_eq!(
+        PortTable::established(&world.view).holder(&("TCP".into(), 81)),
+        Some(Holder::Service(Key::new("d", "first")))
+    );
 
     settle(&mut world);
     assert_eq!(served(&world), [(81, "first".to_owned())]);
@@ -203,6 +206,31 @@ fn no_route_serves_the_host_of_a_third_namespace() {
         assert_eq!(served, expected, "{listener_host} {key} {hosts:?}");
         assert_eq!(super::unserved(&world.view).is_empty(), expected == ["a.x"]);
     }
+}
+
+#[test]
+fn an_ingress_under_the_wildcard_of_an_older_gateway_is_down() {
+    for (key, port, second, is_taken) in
+        [("e/g", 80, 1, true), ("e/g", 8088, 1, false), ("d/g", 80, 1, false), ("e/g", 80, 9, false)]
+    {
+        let mut world = world();
+        let created = json!({"creationTimestamp": "1970-01-01T00:00:05Z"});
+        for object in own_ingress(json!({"metadata": created, "spec": {"rules": [{"host": "a.x"}]}})) {
+            world.put(object);
+        }
+        gateway(&mut world, key, second, &[listener(json!({"port": port, "hostname": "*.x"}))]);
+
+        assert_eq!(sites(&world.view)[&Key::new("d", "a.x")].obstacle.is_some(), is_taken, "{key} {port} {second}");
+        let rivals = super::new_sites::rivals(&world.view, &["new.x".into()], "d");
+        assert_eq!(rivals[0].is_some(), key == "e/g" && port == 80, "{key} {port}");
+    }
+}
+
+#[test]
+fn a_node_port_precedes_a_host_port() {
+    let world = World::of([with_ports("git", 1, &[22])]);
+    let holder = |port| PortTable::established(&world.view).service_at(("TCP".into(), port)).map(|found| found.holder);
+    assert_eq!([holder(30022), holder(30023)], [Some(Holder::Service(Key::new("d", "git"))), None]);
 }
 
 #[test]

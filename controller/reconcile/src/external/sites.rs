@@ -1,6 +1,7 @@
 //! Lists what the cluster offers to clients outside it: the hosts of Ingresses and Gateway routes, and the published
 //! Services. Each comes with its backends, or with the reason why no request reaches them.
 
+use super::claims::GatewayHosts;
 use super::ingress_problems::missing_class;
 use super::ports::{self, Capture, Grant, Holder, PortConflict, PortTable, ingress_points, port_of};
 use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local, nodes_with_pods};
@@ -14,6 +15,8 @@ use skiff_types::meta::{annotation, list_at, str_at};
 use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+
+pub use super::has_address;
 
 /// The sites of one namespace that are evaluated. The list has one more if there are further ones.
 pub const SITES_MAX: usize = 16_384;
@@ -120,12 +123,17 @@ impl Sites {
 /// The sites by namespace and name. The name is a host, `*` for any host, `KIND/NAME` for a route without a
 /// host, or `service/NAME:PORT`.
 pub fn sites(view: &View) -> BTreeMap<Key, Site> {
-    let table = PortTable::new(view);
+    let table = PortTable::new(view, gateway::ports(view));
     let grants: BTreeMap<_, _> = table.grants.iter().map(|grant| (grant.key, grant)).collect();
     let mut sites = Sites::default();
 
     add_ingresses(&mut sites, view, &table);
-    add_routes(&mut sites, view, &table);
+    let (gateways, routes) = gateway::evaluate(view);
+    add_routes(&mut sites, view, &table, &gateways, &routes);
+    if !gateways.is_empty() {
+        add_hosts_of_gateways(&mut sites, view, &GatewayHosts::new(&gateways, &routes));
+    }
+
     for (key, service) in view.services.iter().filter(|(_, service)| !gateway::reservations::is_reservation(service)) {
         let grant = grants.get(key).copied();
         let entries = ports::entries(service).iter();
@@ -181,12 +189,17 @@ fn common_obstacle(view: &View) -> Option<String> {
     failures?.pop().map(|message| format!("no node can open the Ingress ports: {message}"))
 }
 
+/// The ports for HTTP and HTTPS, or none if no node has both.
+pub(super) fn ingress_port_numbers(view: &View) -> Vec<u16> {
+    view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default()
+}
+
 fn add_ingresses(sites: &mut Sites, view: &View, table: &PortTable<'_>) {
     let common = common_obstacle(view);
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let owners: BTreeMap<_, _> =
         rejected.iter().map(|(claim, owner)| ((&*claim.claimant.key, claim.host), owner)).collect();
-    let node_ports = view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default();
+    let node_ports = ingress_port_numbers(view);
 
     let mut closed = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
@@ -260,7 +273,7 @@ fn add_captured_ingress_ports(sites: &mut Sites, view: &View, table: &PortTable<
 }
 
 /// The nodes whose proxies serve these addresses, or any address if none is a node's.
-fn proxy_nodes<'v>(view: &'v View, addresses: &[IpAddr]) -> BTreeSet<&'v str> {
+pub(super) fn proxy_nodes<'v>(view: &'v View, addresses: &[IpAddr]) -> BTreeSet<&'v str> {
     let serving = || view.nodes.iter().filter(|(_, node)| !ports(node).is_empty());
     let named = serving().filter(|(_, node)| addresses.iter().any(|ip| has_address(node, &ip.to_string())));
 
@@ -315,9 +328,32 @@ fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
     Some(Target { namespace: namespace.into(), service: service.name.clone(), port })
 }
 
-fn add_routes(sites: &mut Sites, view: &View, table: &PortTable<'_>) {
-    let (gateways, routes) = gateway::evaluate(view);
-    let listeners = gateway::hosts::listeners(&gateways);
+/// Finds the Ingresses whose requests an older Gateway gets. A site with a route of its own is judged by that.
+fn add_hosts_of_gateways(sites: &mut Sites, view: &View, taken: &GatewayHosts<'_>) {
+    let numbers = ingress_port_numbers(view);
+    for claim in claims::of_ingresses(view) {
+        let key = Key::new(&claim.claimant.key.namespace, claim.host);
+        let Some(site) = sites.by_key.get_mut(&key).filter(|site| site.obstacle.is_none()) else { continue };
+        let Some(ProxyPort::Ingress { is_secure }) = site.proxy_port.filter(|_| site.resource == "ingresses") else {
+            continue;
+        };
+
+        let port = numbers.get(usize::from(is_secure));
+        if let Some(owner) = port.and_then(|port| taken.rival(*port, claim.host, claim.since, &key.namespace)) {
+            site.obstacle = Some(Obstacle::of_owner("the host", owner));
+            site.has_open_rule = false;
+        }
+    }
+}
+
+fn add_routes(
+    sites: &mut Sites,
+    view: &View,
+    table: &PortTable<'_>,
+    gateways: &[gateway::Gateway<'_>],
+    routes: &[gateway::Route<'_>],
+) {
+    let listeners = gateway::hosts::listeners(gateways);
     let nodes: BTreeMap<_, _> =
         gateways.iter().map(|gateway| (&gateway.object.identity.uid, nodes_of_gateway(view, gateway))).collect();
 
@@ -529,12 +565,6 @@ fn external_ip_obstacle(view: &View, key: &Key, ip: &str, port: &ServicePort) ->
     let mut earlier = view.services.namespace(&key.namespace).filter(|(other, _)| other.name < key.name);
     let (twin, _) = earlier.find(|(_, other)| has_both(other))?;
     Some(Obstacle::new(format!("the Service {} has the same port on {ip}", twin.name)))
-}
-
-/// Whether a node reports this address as one of its own.
-pub fn has_address(node: &Node, ip: &str) -> bool {
-    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.any(|address| address.type_.ends_with("IP") && address.address == ip)
 }
 
 fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {

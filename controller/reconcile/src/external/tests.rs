@@ -260,7 +260,7 @@ fn reports_host_owned_by_another_namespace() {
 
     let address_update =
         |key: &str| format!(r#"update ingresses {key}/status status.loadBalancer.ingress=[{{"ip":"192.0.2.1"}}]"#);
-    let taken = "warning Ingress other/j HostTaken: a.example belongs to the namespace d, which claimed it first: these rules are not served unless its Ingress lists this namespace in ingress.skiff.dev/share-hosts-with";
+    let taken = "warning Ingress other/j HostTaken: a.example belongs to another namespace, which claimed it first: these rules are not served unless its Ingress lists this namespace in ingress.skiff.dev/share-hosts-with";
     check("the second", &world, &Ingresses, "other/j", &[taken, &address_update("other/j")]);
     check("the first", &world, &Ingresses, "d/i", &[&address_update("d/i")]);
 }

@@ -1,6 +1,6 @@
 //! COMPAT(0.5): those servers have no table of ports, so the client checks what its user may read.
 
-use super::{Port, overlaps, service_ports};
+use super::port::{Port, overlaps, service_ports};
 use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
 use crate::network::sites;

@@ -1,68 +1,31 @@
 //! Checks that published ports are free on the nodes, and publishes them on the nodes' loopback.
 
 mod earlier;
+mod port;
 
 use super::service::ServiceExt as _;
 use super::{sites, table};
-use crate::cluster::object::{Object as _, as_kind};
+use crate::cluster::object::Object as _;
 use crate::cluster::objects::Objects;
-use crate::cluster::pod_spec::ServiceSpec as _;
-use crate::cluster::workload::Workload;
 use crate::project::survey::Survey;
+use port::{Port, overlaps, port_at, published_ports};
 use skiff_base::escape::Escape as _;
-use skiff_client::kinds::{ContainerPort, Event, ResourceExt as _, Service, ServicePort};
+use skiff_client::kinds::{Event, ResourceExt as _, Service, ServicePort};
 use skiff_client::{Patch, ResultExt as _, Selector};
 use skiff_compose::{Conversion, LOOPBACK_ANNOTATION};
-use skiff_json::{Value, json};
+use skiff_json::json;
 use skiff_routes::claims::{Claims, Conflict, PortClaim};
 use skiff_types::keys::LOOPBACK_CONDITION;
 use skiff_types::meta;
 use skiff_types::ports::IPV6_PORTS;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// How long a published port may take to get its address.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A range can have thousands of ports, of which messages name this many.
 const NAMED_PORTS_MAX: usize = 8;
-
-/// A protocol and an address. The unspecified address stands for those of every node.
-type Port = (String, SocketAddr);
-
-fn port_at(protocol: Option<&str>, ip: IpAddr, number: i32) -> Option<Port> {
-    Some((protocol?.to_owned(), SocketAddr::new(ip, number.try_into().ok()?)))
-}
-
-fn service_ports(service: &Service) -> Vec<Port> {
-    if service.is_load_balancer() {
-        let entries = service.ports().iter();
-        return entries
-            .filter_map(|entry| port_at(entry.protocol.as_deref(), Ipv4Addr::UNSPECIFIED.into(), entry.port))
-            .collect();
-    }
-
-    let entries = service.annotation(LOOPBACK_ANNOTATION).unwrap_or_default().split(',');
-    let pairs = entries.filter_map(|entry| entry.split_once('/'));
-    pairs.filter_map(|(address, protocol)| Some((protocol.to_owned(), address.parse().ok()?))).collect()
-}
-
-fn host_port(entry: &ContainerPort) -> Option<Port> {
-    port_at(entry.protocol.as_deref(), entry.host_ip.as_ref()?.parse().ok()?, entry.host_port?)
-}
-
-/// The ports of an object of any kind.
-fn published_ports(object: &Value) -> Vec<Port> {
-    match Workload::read(object) {
-        Some(workload) => workload.container_ports().filter_map(host_port).collect(),
-        None => as_kind(object).as_ref().map(service_ports).unwrap_or_default(),
-    }
-}
-
-fn overlaps(left: &Port, right: &Port) -> bool {
-    let is_any = left.1.ip().is_unspecified() || right.1.ip().is_unspecified();
-    left.0 == right.0 && left.1.port() == right.1.port() && (is_any || left.1.ip() == right.1.ip())
-}
 
 /// Describes each newly published port that is in use.
 pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversion) -> anyhow::Result<Vec<String>> {

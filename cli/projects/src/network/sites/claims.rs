@@ -54,14 +54,21 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
 
     let claims =
         Claims { hosts: wanted.iter().map(|ingress| ingress.host().to_owned()).collect(), ..Claims::default() };
-    let of_servers = table::ask(objects, &claims).await?.unwrap_or_default().hosts;
+    let of_servers = table::ask(objects, &claims).await?.unwrap_or_default();
+    for taken in &of_servers.proxy_ports {
+        eprintln!(
+            "warning: some requests for {} may go elsewhere, because {}",
+            wanted[0].host().one_line(),
+            taken.one_line()
+        );
+    }
 
     let mut problems = Vec::new();
     for (index, ingress) in wanted.iter().enumerate() {
         let rival =
             others.iter().find(|other| takes(other, ingress, &objects.api.namespace)).map(|rival| holder(rival));
         let owner =
-            || of_servers.iter().find(|conflict| conflict.index == index).map(|conflict| conflict.holder.clone());
+            || of_servers.hosts.iter().find(|conflict| conflict.index == index).map(|conflict| conflict.holder.clone());
         let Some(rival) = rival.or_else(owner) else { continue };
         let problem = format!(
             "{} cannot have the host {}, which is taken by {rival}; choose another host, or remove it there",

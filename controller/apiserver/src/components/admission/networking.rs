@@ -149,9 +149,8 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
             |ip: &IpAddr| !shared_ports.is_empty() && ips.contains(ip) && (has_new_port || added.contains(ip));
         let assigned = assigned_ips(&other).find(|ip| added.contains(ip));
         if let Some(ip) = assigned.or_else(|| external_ips(&other).into_iter().find(collides)) {
-            let owner = meta::namespace(&other);
             return Ok(Some(format!(
-                "externalIP {ip} is used by a Service in namespace {owner}; choose another address"
+                "externalIP {ip} is used by a Service in another namespace; choose another address"
             )));
         }
     }

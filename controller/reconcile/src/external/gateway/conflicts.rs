@@ -3,8 +3,8 @@
 //! The older listener wins, and no other namespace gets a host that it covers, except through ListenerSets. Listeners
 //! that were added to one object together have no order, so all that conflict are rejected, as the reference requires.
 
+use super::super::has_address;
 use super::super::ports::all_nodes_split_ports;
-use super::super::sites::has_address;
 use super::listeners::Gateway;
 use super::references::parent;
 use super::verdict::{Fault, claim_times};

@@ -19,7 +19,7 @@ pub(super) use services::{
     entries, has_foreign_address, has_its_ports, ingress_points, is_node_load_balancer, on_loopback, port_of,
 };
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use skiff_objects::ingress;
 use skiff_routing::Socket;
 use skiff_types::ports::{NODE_PORTS, OF_SKIFF, SPLITS_PORTS};
@@ -72,9 +72,9 @@ pub(super) struct Capture<'v> {
 }
 
 impl<'v> PortTable<'v> {
-    pub fn new(view: &'v View) -> PortTable<'v> {
+    pub(super) fn new(view: &'v View, of_gateways: BTreeSet<Socket>) -> PortTable<'v> {
         let mut table = PortTable::established(view);
-        for socket in super::gateway::ports(view) {
+        for socket in of_gateways {
             table.holders.entry(port_of_socket(socket)).or_insert(Holder::Gateways);
         }
 
@@ -153,7 +153,15 @@ impl<'v> PortTable<'v> {
 
     /// The Service that gets the connections to this port of the nodes' addresses, ahead of any host port.
     pub fn service_at(&self, port: Port) -> Option<PortConflict> {
-        let holder = self.reserving(&port).filter(|holder| matches!(holder, Holder::Service(_)))?;
+        let has_it = |entry: &ServicePort| entry.node_port == Some(port.1) && port_of(entry).0 == port.0;
+        let holder = match self.reserving(&port)? {
+            Holder::NodePorts => {
+                let (key, _) = self.view.services.iter().find(|(_, service)| entries(service).iter().any(has_it))?;
+                Holder::Service(key.clone())
+            }
+            holder @ Holder::Service(_) => holder,
+            _ => return None,
+        };
         Some(PortConflict { port, holder })
     }
 

@@ -2,7 +2,7 @@
 //! table itself, because Kubernetes lets a Service take a port from them.
 
 use super::{Holder, Port, PortTable, on_loopback};
-use crate::external::sites::has_address;
+use crate::external::{gateway, has_address};
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -50,7 +50,7 @@ impl<'v> Occupancy<'v> {
                 }
             }
         }
-        Occupancy { table: PortTable::new(view), sockets, loopback }
+        Occupancy { table: PortTable::new(view, gateway::ports(view)), sockets, loopback }
     }
 
     /// `None` if the port is free. The unspecified address stands for those of every node.
@@ -74,7 +74,12 @@ impl<'v> Occupancy<'v> {
         }
 
         let holder = self.table.holder(&port).filter(|holder| !matches!(holder, Holder::Service(key) if is_own(key)));
+        let is_of_ingresses = self.table.ingresses.iter().any(|conflict| conflict.port == port);
         let (holder, is_rejected) = match (holder, self.listening_node(who, &port, ip)) {
+            // Otherwise it could wait behind that holder, and then take the port from the program.
+            (Some(Holder::Service(_) | Holder::Pods(_)), Some(node)) if !who.is_administrator && !is_of_ingresses => {
+                (Holder::Program(node.into()), true)
+            }
             // Only a port on all nodes has a node port to fall back on.
             (Some(holder @ Holder::Service(_)), _) => (holder, !ip.is_unspecified()),
             (None | Some(Holder::NodePorts), Some(node)) => (Holder::Program(node.into()), true),
@@ -121,10 +126,16 @@ mod tests {
         let condition = json!({"type": LOOPBACK_CONDITION, "status": "True", "reason": "Published",
             "message": "127.0.0.1:6379/TCP", "lastTransitionTime": "1970-01-01T00:00:00Z"});
         let cache = object("v1", "Service", "cache", json!({"spec": {}, "status": {"conditions": [condition]}}));
-        let services = [service("db", 0, 5432, &["192.0.2.1"]), service("own", 0, 81, &["192.0.2.1"]), cache];
+        let services = [
+            service("db", 0, 5432, &["192.0.2.1"]),
+            service("own", 0, 81, &["192.0.2.1"]),
+            service("ahead", 0, 32, &["192.0.2.1"]),
+            cache,
+        ];
         let world = World::of([node(1, json!({}))].into_iter().chain(services).chain(own_ingress(json!({}))));
 
-        let listed = ["0.0.0.0:2222", "[::]:80", "[::]:6445", "127.0.0.1:25", "127.0.0.53:53", "192.0.2.1:32400"];
+        let listed =
+            ["0.0.0.0:32", "0.0.0.0:2222", "[::]:80", "[::]:6445", "127.0.0.1:25", "127.0.0.53:53", "192.0.2.1:32400"];
         let listed = listed.map(|address| ("TCP".to_owned(), address.parse().unwrap()));
         let sockets = Sockets::from([("n1".to_owned(), listed.into())]);
         let occupancy = Occupancy::new(&world.view, &sockets);
@@ -139,6 +150,7 @@ mod tests {
             ("0.0.0.0:32400", [program, program]),
             ("192.0.2.1:2222", [program, program]),
             ("198.51.100.1:2222", ["", ""]),
+            ("0.0.0.0:32", ["withheld: the Service d/ahead", program]),
             ("0.0.0.0:25", [program, ""]),
             ("127.0.0.1:2222", [program, ""]),
             ("0.0.0.0:22", ["withheld: SSH on the nodes"; 2]),
