@@ -6,8 +6,17 @@ use super::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Top-level directories, from the bottom. A crate depends only on its own directory and on lower layers.
-const LAYERS: [&[&str]; 5] = [&["runtime"], &["proto"], &["controller", "agent"], &["cli"], &["", "tests"]];
+/// Directories, from the bottom. A crate depends only on its own directory and on lower layers.
+const LAYERS: [&[&str]; 7] =
+    [&["lib"], &["runtime"], &["proto"], &[CLIENT], &["controller", "agent"], &["cli"], &["", "tests"]];
+/// The only library that knows Skiff's protocols.
+const CLIENT: &str = "lib/client";
+
+/// The directory in [`LAYERS`] that holds a crate.
+fn home(folder: &str) -> String {
+    let top = folder.split('/').next().unwrap_or_default();
+    if folder.starts_with(CLIENT) { CLIENT } else { top }.to_owned()
+}
 
 /// The workspace crates that the given sections of a manifest name, without the `skiff-` prefix.
 fn dependencies<'m>(manifest: &'m str, sections: &[&str]) -> BTreeSet<&'m str> {
@@ -47,8 +56,8 @@ fn crate_edges_match_the_architecture_page() {
 #[test]
 fn crates_depend_only_on_lower_layers() {
     let tree = Tree::read();
-    let top = |folder| tree.relative(folder).split('/').next().unwrap_or_default().to_owned();
-    let homes: BTreeMap<_, _> = tree.packages.iter().map(|one| (name(&one.manifest), top(&one.folder))).collect();
+    let homes = tree.packages.iter().map(|package| (name(&package.manifest), home(&tree.relative(&package.folder))));
+    let homes: BTreeMap<_, _> = homes.collect();
     let layer =
         |home: &str| LAYERS.iter().position(|layer| layer.contains(&home)).expect("a known top-level directory");
     let mut faults = Vec::new();
@@ -110,14 +119,17 @@ fn a_change_to_the_api_rules_rebuilds_thirteen_crates_at_most() {
     assert!(rebuilt.contains("apiserver") && rebuilt.len() - of_cli.skip(1).count() <= 13, "{rebuilt:?}");
 }
 
-/// The libraries under `controller/` and `runtime/` that the client may use. They decide, or read a format, and run no
+/// The libraries under `controller/`, `lib/` and `runtime/` that the client may use. They decide, or read a format, and run no
 /// server, node or container.
-const PORTABLE: [&str; 13] = [
+const PORTABLE: [&str; 16] = [
     "backup",
     "base",
+    "client",
     "context",
     "disruption",
     "health-controller",
+    "identity",
+    "json",
     "oci",
     "procedures",
     "reconcile",
