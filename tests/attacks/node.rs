@@ -11,7 +11,7 @@ use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
-use skiff_types::local_volumes::FINALIZER;
+use skiff_storage::local_volumes::FINALIZER;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -282,7 +282,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
 
 /// Creates an undeleted volume on a node, and returns a report that its data was removed.
 async fn volume(admin: &Api, name: &str, node: &str) -> anyhow::Result<pb::VolumeGone> {
-    let mut spec = skiff_types::local_volumes::location_spec(name, node, node);
+    let mut spec = skiff_storage::local_volumes::location_spec(name, node, node);
     spec["capacity"] = json!({"storage": "1Gi"});
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     spec["persistentVolumeReclaimPolicy"] = "Delete".into();

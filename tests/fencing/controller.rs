@@ -4,9 +4,9 @@
 //! All wall-clock waits have elapsed, as if the clock had jumped forward, and no partition holds the controller back.
 
 use jiff::Timestamp;
+use skiff_failover::fencing::{FAILOVER, LEASE, LEASE_WITHHELD, LEASED};
 use skiff_json::{Value, json};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Liveness, NodeLiveness, Settings, Stage};
-use skiff_types::fencing::{FAILOVER, LEASE, LEASE_WITHHELD, LEASED};
 use skiff_view::{Key, Resource, View};
 
 /// The relevant parts of a plan.

@@ -6,9 +6,9 @@
 
 use crate::rng::Rng;
 use crate::timeline::{Clock, Stored};
+use skiff_failover::fencing::LEASE_MS;
 use skiff_pods::Lease;
 use skiff_types::bug;
-use skiff_types::fencing::LEASE_MS;
 
 /// How long freezing may take, milliseconds.
 const FREEZE_MS: u64 = 250;

@@ -11,10 +11,10 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skiff_client::Api;
+use skiff_failover::fencing::FAILOVER;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
 use skiff_machine::local_cluster::LocalCluster;
-use skiff_types::fencing::FAILOVER;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -11,5 +11,5 @@ pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
 pub fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-        && skiff_types::suspicion::label(object).is_none()
+        && skiff_failover::suspicion::label(object).is_none()
 }

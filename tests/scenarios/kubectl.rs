@@ -13,7 +13,7 @@ pub fn all() -> Vec<String> {
 
 /// Gives one node the product's suspicion timeout, for a scenario that is about to cut it off.
 pub fn suspect_promptly(local: &Local, node: &str) -> anyhow::Result<()> {
-    let annotate = format!("annotate node {node} {}=1s", skiff_types::suspicion::TIMEOUT);
+    let annotate = format!("annotate node {node} {}=1s", skiff_failover::suspicion::TIMEOUT);
     Kubectl::newest(local, "default")?.run(&annotate).map(drop)
 }
 

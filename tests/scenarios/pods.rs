@@ -97,5 +97,5 @@ pub fn processes(name: &str) -> Vec<i32> {
 /// Whether a pod's node has confirmed its fencing lease.
 pub fn is_leased(pod: &Value) -> bool {
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == skiff_types::fencing::LEASED && condition["status"] == "True")
+    conditions.any(|condition| condition["type"] == skiff_failover::fencing::LEASED && condition["status"] == "True")
 }

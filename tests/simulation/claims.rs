@@ -8,9 +8,9 @@ use crate::rng::Rng;
 use crate::world::{Event, World};
 use skiff_api::status::Status;
 use skiff_apiserver::PatchType;
+use skiff_failover::fencing::only_node;
 use skiff_json::{Value, json};
-use skiff_types::fencing::only_node;
-use skiff_types::local_volumes::{CLASS, FINALIZER, LocalVolume, should_reclaim};
+use skiff_storage::local_volumes::{CLASS, FINALIZER, LocalVolume, should_reclaim};
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::BTreeSet;
 

@@ -7,8 +7,8 @@ use crate::objects;
 use crate::order::{NAMESPACE, ScriptedWrite};
 use crate::rng::Rng;
 use crate::world::World;
+use skiff_failover::fencing::runs_once;
 use skiff_json::{Value, json};
-use skiff_types::fencing::runs_once;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

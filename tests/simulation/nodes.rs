@@ -8,8 +8,8 @@ use crate::rng::Rng;
 use crate::world::{Event, World};
 use crate::{claims, jobs};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
+use skiff_failover::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_json::{Value, json};
-use skiff_types::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_view::{Change, Key, Lease, Pod};
 use std::collections::BTreeMap;
 
@@ -107,7 +107,7 @@ impl Nodes {
 
         Nodes::follow_lease(world, node, key, &pod).await;
         if pod.is_suspected {
-            let conditions = json!([{"type": skiff_types::suspicion::SUSPECTED, "status": "False"}]);
+            let conditions = json!([{"type": skiff_failover::suspicion::SUSPECTED, "status": "False"}]);
             Nodes::report_pod_status(world, node, key, uid, json!({"conditions": conditions}), "confirms").await;
         }
         if jobs::is_job_pod(&pod) && pod.is_ready() && !pod.is_finished() {

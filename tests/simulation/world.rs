@@ -157,7 +157,7 @@ impl World {
         let settings = Settings {
             ca: "the authority".into(),
             eviction_grace_ms: 1500,
-            stateful_failover: skiff_types::fencing::Failover::Fence,
+            stateful_failover: skiff_failover::fencing::Failover::Fence,
             event_ttl_seconds: 86_400,
             balancer_pool: Vec::new(),
             virtual_ip: None,

@@ -177,8 +177,7 @@ fn nodes_delete_trees_without_recursion() {
     let tests = tree.test_files();
     let is_on_node = |path: &str| path.starts_with("runtime/") || path.starts_with("agent/");
     // That crate handles only Skiff's own files.
-    let is_checked =
-        |path: &String| path.contains("src/") && !tests.contains(path) && !path.starts_with("lib/daemon/");
+    let is_checked = |path: &String| path.contains("src/") && !tests.contains(path) && !path.starts_with("lib/daemon/");
 
     let files = tree.files.values().filter(|file| is_on_node(&file.path) && is_checked(&file.path));
     let faults = files.filter(|file| source::without_tests(&file.code).contains("fs::remove_dir_all"));

@@ -1,7 +1,7 @@
 //! Renders Ceph's configuration and keyring from the spec.
 
+use skiff_storage::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_storage::spec::{POOL, Spec};
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::net::{IpAddr, SocketAddr};
 
 pub const SCRIPTS: [(&str, &str); 9] = [

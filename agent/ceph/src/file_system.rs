@@ -8,8 +8,8 @@ use anyhow::{Result, bail};
 use serde::Deserialize;
 use skiff_json::json;
 use skiff_storage::observed::TEMPORARY;
+use skiff_storage::volume_moves::MovedVolume;
 use skiff_storage::writer::{self, Client};
-use skiff_types::volume_moves::MovedVolume;
 use std::time::Duration;
 
 /// Older kernels cannot recover a file system with `orphan_file`, and a new image reads as zeros.

@@ -1,7 +1,7 @@
 //! Checks whether this machine and a disk can hold a copy.
 
 use anyhow::{Context as _, Result, ensure};
-use skiff_types::replicated::MONITOR_PORT;
+use skiff_storage::replicated::MONITOR_PORT;
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
 use std::net::{IpAddr, TcpListener};

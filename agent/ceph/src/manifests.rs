@@ -3,8 +3,8 @@
 use crate::config::{SCRIPTS, monitor_address};
 use crate::paths::{DATA, PLUGIN, Paths, RUN};
 use skiff_json::{Value, json};
+use skiff_storage::replicated::OSD_PORTS;
 use skiff_storage::spec::{Daemon, Monitor, POOL, Spec};
-use skiff_types::replicated::OSD_PORTS;
 use skiff_volumes::KUBELET_DIR;
 use std::net::IpAddr;
 

@@ -4,7 +4,7 @@ use crate::decide::check::{self, CHECKS_PERIOD, FORCE, MARK, Mark, NEEDED, Probl
 use crate::node::NodeStorage;
 use anyhow::{Context as _, Result, anyhow};
 use skiff_json::json;
-use skiff_types::volume_moves::MovedVolume;
+use skiff_storage::volume_moves::MovedVolume;
 use std::time::{Duration, Instant};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

@@ -12,7 +12,7 @@ use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
 use skiff_storage::observed::{CephState, TRASH, even_capacity_bytes, reserved_bytes};
 use skiff_storage::spec::new_id;
-use skiff_types::volume_moves::{MovedVolume, TrashEntry};
+use skiff_storage::volume_moves::{MovedVolume, TrashEntry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};

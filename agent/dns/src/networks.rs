@@ -6,7 +6,7 @@
 
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
-use skiff_types::compose::{ADDRESSES, FULL_NAME, JOINED_WITH, NETWORKS, OWN_NETWORKS, RESOLVERS};
+use skiff_compose_proto::annotations::{ADDRESSES, FULL_NAME, JOINED_WITH, NETWORKS, OWN_NETWORKS, RESOLVERS};
 use std::sync::Arc;
 
 /// Bounds each list of a Service, and the joins of a namespace that one query follows.

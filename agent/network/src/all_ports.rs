@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_types::compose::{ALL_PORTS, FIXED_IPS, PROJECT_LABEL};
+use skiff_compose_proto::annotations::{ALL_PORTS, FIXED_IPS, PROJECT_LABEL};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -20,8 +20,8 @@ use crate::{layout, peers, pods};
 use anyhow::Result;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Table, Verdict};
 use skiff_netlink::{Cidr, octets};
+use skiff_storage::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_types::cidr::is_public;
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

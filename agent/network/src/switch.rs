@@ -9,7 +9,7 @@ use crate::stack::FamilyStack;
 use anyhow::{Result, ensure};
 use skiff_netlink::netns;
 use skiff_netlink::route::Address;
-use skiff_types::encryption::Stage;
+use skiff_routing::encryption::Stage;
 
 impl Network {
     /// Enters a stage. `clear` is the overlay without encryption.

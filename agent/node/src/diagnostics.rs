@@ -9,7 +9,7 @@ use crate::network::placement;
 use axum::{Json, Router, routing::get};
 use skiff_network::Network;
 use skiff_routes::checkup::{NodeDiagnostics, NodeNetwork, ServerConnection};
-use skiff_types::encryption::Stage;
+use skiff_routing::encryption::Stage;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -3,17 +3,17 @@
 use super::Options;
 use anyhow::Context as _;
 use jiff::Timestamp;
+use skiff_compose_proto::annotations::COMPOSE_NAMES;
+use skiff_compose_proto::ulimits::APPLIES_ULIMITS;
 use skiff_daemon::address::address_towards;
+use skiff_failover::fencing::{FENCES, LEASES};
 use skiff_json::{Value, json};
 use skiff_objects::ingress::PORTS;
+use skiff_objects::node_labels::is_restricted;
+use skiff_objects::taints::ADMITS_UNDER_PRESSURE;
 use skiff_pods::{NodeCapacity, Pressure};
-use skiff_types::compose::COMPOSE_NAMES;
-use skiff_types::fencing::{FENCES, LEASES};
-use skiff_types::node_labels::is_restricted;
-use skiff_types::ports::SPLITS_PORTS;
+use skiff_routing::ports::SPLITS_PORTS;
 use skiff_types::quantity::{Format, Quantity};
-use skiff_types::taints::ADMITS_UNDER_PRESSURE;
-use skiff_types::ulimits::APPLIES_ULIMITS;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::IpAddr;
@@ -100,12 +100,12 @@ impl NodeState {
         let common =
             common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
         let (reason, message) = if self.is_reboot_requested {
-            (skiff_types::pod_moves::REBOOT, "the node's pods start again after its reboot")
+            (skiff_failover::pod_moves::REBOOT, "the node's pods start again after its reboot")
         } else {
             ("Shutdown", "the node's replicas run until their spares serve")
         };
         let shutting_down = self.is_shutting_down.then(|| Condition {
-            kind: skiff_types::pod_moves::SHUTTING_DOWN,
+            kind: skiff_failover::pod_moves::SHUTTING_DOWN,
             status: true,
             reason,
             message: message.into(),

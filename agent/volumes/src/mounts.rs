@@ -23,9 +23,10 @@ use skiff_csi::csi::{
 };
 use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_json::{Map, Value, json};
+use skiff_storage::replicated;
+use skiff_storage::volume_moves::MovedVolume;
+use skiff_types::meta;
 use skiff_types::read::Decode as _;
-use skiff_types::volume_moves::MovedVolume;
-use skiff_types::{meta, replicated};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;

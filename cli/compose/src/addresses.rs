@@ -6,10 +6,10 @@
 use crate::fields::{Fields, scalar};
 use crate::names::{dns_label, selector};
 use crate::output::{Context, Draft};
-use skiff_json::{Value, json};
-use skiff_types::compose::{
+use skiff_compose_proto::annotations::{
     ADDRESSES, ALL_PORTS, FALL_BACK_TO_UNREADY, FIXED_IPS, HOST_NETWORK, OWN_NETWORKS, RESOLVERS,
 };
+use skiff_json::{Value, json};
 use skiff_types::keys::PUBLISH_UNREADY;
 use skiff_types::meta;
 use std::net::Ipv4Addr;

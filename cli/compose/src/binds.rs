@@ -4,7 +4,7 @@ use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
 use crate::{claims, code_folders, earlier, files, spelling};
-use skiff_folders::{COPIES, is_system_path};
+use skiff_compose_proto::folders::{COPIES, is_system_path};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};

@@ -110,7 +110,7 @@ fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     })?;
     draft.container["image"] = image.as_str().into();
     if let Some(id) = context.image_of(draft)["Id"].as_str() {
-        draft.annotate_container(skiff_types::compose::IMAGE_IDS, id);
+        draft.annotate_container(skiff_compose_proto::annotations::IMAGE_IDS, id);
     }
 
     let pull_policy = draft.fields.text("pull_policy")?;

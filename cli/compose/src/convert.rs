@@ -12,8 +12,8 @@ use crate::{
     security, service_names, shared_pods, sites, traefik, ulimits, unsupported, volumes, volumes_from, workload,
 };
 use anyhow::ensure;
+use skiff_compose_proto::annotations::KEEP_FILES;
 use skiff_json::{Value, json};
-use skiff_types::compose::KEEP_FILES;
 use skiff_types::meta;
 use std::collections::BTreeMap;
 

@@ -42,7 +42,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         let name = for_path(&draft.service.name, &target);
         let volume = json!({"hostPath": {"path": source, "type": path_type(&source)}});
         draft.mount(&name, volume, json!({"mountPath": target, "readOnly": true}));
-        draft.annotate(skiff_types::compose::DEVICES, &format!("{name}={permissions}"));
+        draft.annotate(skiff_compose_proto::annotations::DEVICES, &format!("{name}={permissions}"));
         unsupported::report(context, device)?;
     }
     Ok(())

@@ -3,8 +3,8 @@
 use crate::claims;
 use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, Folder};
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::Value;
-use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
 

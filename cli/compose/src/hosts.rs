@@ -5,8 +5,8 @@ use crate::kept_files;
 use crate::names::{dns_label, is_host_name};
 use crate::output::{Context, Draft, push};
 use anyhow::ensure;
+use skiff_compose_proto::annotations::{NODE_NAMES, POD_NAMES};
 use skiff_json::{Value, json};
-use skiff_types::compose::{NODE_NAMES, POD_NAMES};
 use skiff_types::meta;
 use std::net::IpAddr;
 

@@ -3,8 +3,8 @@
 
 use crate::names::{HASH_ANNOTATION, hash};
 use crate::output::{Context, Draft};
+use skiff_compose_proto::annotations::KEEP_FILES;
 use skiff_json::{Value, json};
-use skiff_types::compose::KEEP_FILES;
 use skiff_types::meta;
 
 /// Puts the key on a complete pod, and on the Service that the files last as long as.

@@ -77,6 +77,6 @@ pub use origin::{Origin, repository_id};
 pub use output::{Acme, Build, Condition, Conversion, External, HOSTNAME, Image, Service, Settings};
 pub use record::{Place, Record};
 pub use sites::{ACME_ANNOTATION, SITE_ANNOTATION, has_sites, is_site};
-pub use skiff_folders::is_system_path;
+pub use skiff_compose_proto::folders::is_system_path;
 pub use template::{template, template_mut};
 pub use variables::stored::Stored;

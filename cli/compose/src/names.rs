@@ -3,8 +3,8 @@
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 
-pub const PROJECT_LABEL: &str = skiff_types::compose::PROJECT_LABEL;
-pub const SERVICE_LABEL: &str = skiff_types::compose::SERVICE_LABEL;
+pub const PROJECT_LABEL: &str = skiff_compose_proto::annotations::PROJECT_LABEL;
+pub const SERVICE_LABEL: &str = skiff_compose_proto::annotations::SERVICE_LABEL;
 /// On a pod template: changes with the files that the pod uses. On an object: changes with its content.
 pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
 /// On a workload: its dependencies and their conditions, as JSON.

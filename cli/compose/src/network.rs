@@ -5,8 +5,8 @@ use crate::names::{NETWORK_LABEL, dns_label, selector};
 use crate::output::{Context, Draft, push};
 use crate::{addresses, hosts, unsupported};
 use anyhow::{bail, ensure};
+use skiff_compose_proto::annotations::DOCKER_NETWORK;
 use skiff_json::{Value, json};
-use skiff_types::compose::DOCKER_NETWORK;
 use std::net::IpAddr;
 
 /// The driver option with the default address of published ports.

@@ -5,8 +5,8 @@
 use crate::names::HASH_ANNOTATION;
 use crate::output::Conversion;
 use crate::template::{template, template_mut};
+use skiff_compose_proto::annotations::{IMAGE_IDS, KEEP_FILES};
 use skiff_json::Value;
-use skiff_types::compose::{IMAGE_IDS, KEEP_FILES};
 use skiff_types::meta;
 
 /// The key of an image's digest in the record. Its value is null if the image cannot be pinned.

@@ -6,8 +6,8 @@ use crate::names::{PART_OF_LABEL, SERVICE_LABEL, dns_label, hash};
 use crate::output::{Context, Draft, Role, Schedule};
 use crate::{container, unsupported};
 use anyhow::ensure;
+use skiff_compose_proto::annotations::CONCURRENCY;
 use skiff_json::{Value, json};
-use skiff_types::compose::CONCURRENCY;
 
 /// The name of each Job has 11 more characters.
 const NAME_MAX: usize = 52;

@@ -3,9 +3,10 @@
 use crate::fields::Fields;
 use crate::output::{Draft, Role, UpdateOrder, push};
 use anyhow::{Context as _, bail, ensure};
+use skiff_compose_proto::annotations;
 use skiff_json::Value;
 use skiff_types::keys::IMAGE_USER;
-use skiff_types::{compose, meta};
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 /// The service whose network `name` uses, which may be itself.
@@ -86,6 +87,6 @@ fn scope_to_container(draft: &mut Draft) {
         }
     }
     if let Some(Value::String(user)) = take(&mut draft.metadata, "annotations", IMAGE_USER) {
-        draft.annotate_container(compose::IMAGE_USERS, &user);
+        draft.annotate_container(annotations::IMAGE_USERS, &user);
     }
 }

@@ -1,12 +1,12 @@
-//! Converts `ulimits` to the annotation that [nodes apply](skiff_types::ulimits), within what Pod Security allows.
+//! Converts `ulimits` to the annotation that [nodes apply](skiff_compose_proto::ulimits), within what Pod Security allows.
 
 use crate::fields::Fields;
 use crate::output::{Context, Draft, push};
 use crate::unsupported;
 use anyhow::Context as _;
+use skiff_compose_proto::ulimits::{CAPABILITY, NAMES, ULIMITS, Ulimit, parse_amount};
 use skiff_json::Value;
 use skiff_types::meta;
-use skiff_types::ulimits::{CAPABILITY, NAMES, ULIMITS, Ulimit, parse_amount};
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let mut section = draft.fields.mapping("ulimits")?;

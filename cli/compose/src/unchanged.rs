@@ -5,7 +5,7 @@
 
 use crate::output::{Context, Draft};
 use crate::{hosts, kept_files, ulimits};
-use skiff_types::compose::{POD_NAMES, REPLICA_NAMES};
+use skiff_compose_proto::annotations::{POD_NAMES, REPLICA_NAMES};
 
 #[derive(Clone, Copy)]
 struct Form {

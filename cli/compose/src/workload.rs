@@ -57,7 +57,7 @@ fn retries(policy: &str) -> Option<u32> {
 
 fn set_restart_policy(draft: &mut Draft, policy: Option<&str>) {
     if policy != Some("always") {
-        draft.annotate_container(skiff_types::compose::RESTART, policy.unwrap_or("no"));
+        draft.annotate_container(skiff_compose_proto::annotations::RESTART, policy.unwrap_or("no"));
     }
 }
 

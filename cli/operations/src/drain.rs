@@ -6,11 +6,11 @@ use crate::volume_moves::follow::{active_moves, follow};
 use crate::volume_moves::plan::{Group, Plan, Planner, names};
 use crate::whatif::WhatIf;
 use anyhow::ensure;
+use skiff_failover::pod_moves::is_cordoned;
 use skiff_procedures::Refusal;
 use skiff_routes::operations::{DrainRequest, Request, VolumeMove};
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::request::Request as StorageRequest;
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::pod_moves::is_cordoned;
 use skiff_view::{Key, View};
 use std::time::Duration;
 

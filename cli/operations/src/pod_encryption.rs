@@ -8,7 +8,7 @@ use skiff_client::{Api, Error, Patch, ResultExt as _, Selector};
 use skiff_health::text::names;
 use skiff_json::json;
 use skiff_routes::checkup::NodeNetwork;
-use skiff_types::encryption::{ENCRYPTION, Order, Stage};
+use skiff_routing::encryption::{ENCRYPTION, Order, Stage};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -9,8 +9,8 @@ use skiff_json::json;
 use skiff_routes::storage::STATUS;
 use skiff_routes::volumes::REPLICATED;
 use skiff_storage::status::{Health, MachineState, Status};
-use skiff_types::volume_moves::MovedVolume;
-use skiff_types::volume_restores::{ReplicatedAction, ReplicatedRequest};
+use skiff_storage::volume_moves::MovedVolume;
+use skiff_storage::volume_restores::{ReplicatedAction, ReplicatedRequest};
 
 pub async fn call<T: DeserializeOwned>(
     api: &Api,

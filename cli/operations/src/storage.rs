@@ -4,9 +4,9 @@ use crate::admin;
 use skiff_client::kinds::CSIDriver;
 use skiff_client::{Api, Error};
 use skiff_routes::storage::{CHANGE, STATUS};
+use skiff_storage::replicated::DRIVER;
 use skiff_storage::request::Request;
 use skiff_storage::status::Status;
-use skiff_types::replicated::DRIVER;
 
 pub async fn status(api: &Api) -> anyhow::Result<Status> {
     admin::request(api, &STATUS, &()).await

@@ -7,9 +7,9 @@ use skiff_client::Api;
 use skiff_client::kinds::CSIDriver;
 use skiff_json::{Value, json};
 use skiff_routes::volumes::{REPLICATED_TRASH, SURVEY};
-use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
-use skiff_types::volume_classes::{Class, PROVISIONED_BY, image_spec};
-use skiff_types::volume_moves::{MovedVolume, Survey, TrashEntry};
+use skiff_storage::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
+use skiff_storage::volume_classes::{Class, PROVISIONED_BY, image_spec};
+use skiff_storage::volume_moves::{MovedVolume, Survey, TrashEntry};
 use skiff_view::{Key, View};
 
 /// Queries a node's space and trash, and measures these directories.

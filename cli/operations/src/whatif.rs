@@ -8,7 +8,7 @@ use skiff_client::{Api, Error, Selector, kinds};
 use skiff_disruption::{Need, needs_of_pod};
 use skiff_json::Value;
 use skiff_scheduler::{NodeEvaluation, Scheduler};
-use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
+use skiff_storage::local_volumes::{DRIVER, hostname_of, location_spec};
 use skiff_types::meta;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Finds the Compose folders of a backup, and interprets the names that users give them.
 
 use skiff_backup::{Backup, Volume};
-use skiff_folders::Folder;
+use skiff_compose_proto::folders::Folder;
 
 /// Each folder of a backup, with the state of its copy.
 pub fn of(backup: &Backup) -> impl Iterator<Item = (&Folder, &Volume)> {
@@ -10,7 +10,7 @@ pub fn of(backup: &Backup) -> impl Iterator<Item = (&Folder, &Volume)> {
 
 /// Whether a value of `--volume` means a folder.
 pub fn is_name(name: &str) -> bool {
-    name.contains(':') || skiff_folders::is_id(name)
+    name.contains(':') || skiff_compose_proto::folders::is_id(name)
 }
 
 /// Explains that a folder which a user names is in the copy of one of the `known` ones.

@@ -8,7 +8,7 @@ use skiff_backup::{Backup, Volume};
 use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{Decode as _, Pod};
 use skiff_compose::{HOSTNAME, Place, Record};
-use skiff_folders::{Folder, may_hold_data};
+use skiff_compose_proto::folders::{Folder, may_hold_data};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeMap;
@@ -46,9 +46,11 @@ fn folders_of(object: &Value) -> (Vec<(String, String)>, Evidence) {
     let pod = if meta::kind(object) == "Pod" { object } else { skiff_compose::template(object) };
     let node = pod["spec"]["nodeName"].as_str().or(pod["spec"]["nodeSelector"][HOSTNAME].as_str());
     let has_started = !matches!(meta::str_at(pod, &["status", "phase"]), "" | "Pending");
-    let pod = Pod::decode_exact(pod.to_string().as_bytes()).ok().filter(|pod| skiff_folders::service_of(pod).is_some());
+    let pod = Pod::decode_exact(pod.to_string().as_bytes())
+        .ok()
+        .filter(|pod| skiff_compose_proto::folders::service_of(pod).is_some());
 
-    let mounts = pod.iter().flat_map(skiff_folders::written_by);
+    let mounts = pod.iter().flat_map(skiff_compose_proto::folders::written_by);
     let mounts = mounts.filter(|mount| !mount.is_excluded && !mount.path.ends_with(".sock"));
     let folders = mounts.filter_map(|mount| Some((node?.to_owned(), mount.path))).collect();
     (folders, if has_started { Evidence::Mounted } else { Evidence::Named })

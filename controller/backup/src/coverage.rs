@@ -1,7 +1,7 @@
 //! Names what a backup or a schedule does not cover, each time with the way to cover it.
 
 use crate::{Contents, Summary, Volume, VolumeCopy};
-use skiff_folders::NO_BACKUP;
+use skiff_compose_proto::folders::NO_BACKUP;
 use skiff_routes::backup::{ClusterStatus, DataItem, REPLACE_NODE, Scope};
 
 const NAMES_MAX: usize = 5;
@@ -113,7 +113,7 @@ pub fn schedule_gaps(status: &ClusterStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_folders::Folder;
+    use skiff_compose_proto::folders::Folder;
 
     #[test]
     fn a_backup_names_what_it_lacks() {

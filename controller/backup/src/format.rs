@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_folders::Folder;
+use skiff_compose_proto::folders::Folder;
 use skiff_routes::backup::Contents;
 use std::collections::BTreeMap;
 

@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn an_inventory_names_a_folder_by_its_path() {
-        let folder = Volume::of_folder(skiff_folders::Folder::new("shop", "n1", "/srv/db"));
+        let folder = Volume::of_folder(skiff_compose_proto::folders::Folder::new("shop", "n1", "/srv/db"));
         let folders = vec![Volume { copy: VolumeCopy::Consistent, ..folder }];
         let inventory = Protected::default().note(&Summary { folders, ..summary("a+") }, false, 9);
 

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_folders::{Folder, State};
+use skiff_compose_proto::folders::{Folder, State};
 use std::collections::BTreeSet;
 
 /// Why the path of a pod without a Compose service is in no backup.

@@ -8,7 +8,7 @@ use crate::provision::{DELETION_SECRET, PROVISIONED_BY, PV_FINALIZER, is_source}
 use crate::world::{CsiState, Near, Volume};
 use skiff_csi::csi::DeleteVolumeRequest;
 use skiff_json::json;
-use skiff_types::volume_moves::MovedVolume;
+use skiff_storage::volume_moves::MovedVolume;
 use skiff_view::claims::claim_of;
 
 pub fn job(state: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {

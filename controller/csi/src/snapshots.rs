@@ -10,8 +10,8 @@ use crate::world::{CsiState, Near, Volume};
 use skiff_csi::convert::{StringMap, string_map};
 use skiff_csi::csi::{CreateSnapshotRequest, DeleteSnapshotRequest, Snapshot};
 use skiff_json::{Value, json};
+use skiff_objects::state_annotations::SNAPSHOT_DRIVER;
 use skiff_types::meta;
-use skiff_types::state_annotations::SNAPSHOT_DRIVER;
 use skiff_view::{Document, Key};
 
 const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";

@@ -3,9 +3,9 @@
 use crate::job::{Work, Write};
 use crate::run::jobs;
 use crate::world::{CsiState, LABEL};
+use skiff_failover::fencing::{FENCES, LEASE_WITHHELD, REVOKED, UNREACHABLE};
 use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
-use skiff_types::fencing::{FENCES, LEASE_WITHHELD, REVOKED, UNREACHABLE};
 use skiff_view::{Key, Resource, View};
 
 const DELETED_AT: &str = "2026-01-01T00:00:00Z";
@@ -115,7 +115,7 @@ fn a_pod_that_stays_on_a_lost_node_gives_up_only_a_replicated_volume() {
     };
     let lost = |mark: &str| ("/nodes//a", json!({"metadata": {"annotations": {LEASE_WITHHELD: mark}}}));
     let mut replicated = volume("Delete", "Bound");
-    replicated.1["spec"]["csi"]["driver"] = skiff_types::replicated::DRIVER.into();
+    replicated.1["spec"]["csi"]["driver"] = skiff_storage::replicated::DRIVER.into();
 
     let staying = [attachment(None), pod("/pods/n/p", "a")];
     let waiting = || pod("/pods/n/q", "b");

@@ -13,10 +13,10 @@ use crate::recovery::{Before, Shortfall};
 use crate::step::{Note, Step};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_failover::pod_moves::{Cause, Stage};
+use skiff_failover::suspicion;
 use skiff_reconcile::moves::files::{Files, files};
 use skiff_reconcile::moves::{Workload, request, share_a_volume, tolerates_cordon};
-use skiff_types::pod_moves::{Cause, Stage};
-use skiff_types::suspicion;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! The data that Compose services have on a node outside volumes, after their pods there have ended.
 
-use skiff_types::kept_files::{Ledger, State};
+use skiff_compose_proto::kept_files::{Ledger, State};
 use skiff_view::{Key, View};
 
 #[derive(Clone, Debug, PartialEq)]

@@ -3,9 +3,9 @@
 use crate::question::{Disruption, Question};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_base::quorum::{self, Absence, Quorum};
+use skiff_failover::fencing::only_node;
+use skiff_storage::local_volumes::{LocalVolume, hostname_of};
 use skiff_storage::status::MachineState;
-use skiff_types::fencing::only_node;
-use skiff_types::local_volumes::{LocalVolume, hostname_of};
 use skiff_view::{Key, View};
 use std::sync::Arc;
 

@@ -8,8 +8,8 @@ use crate::spreading::PlannedMove;
 use crate::step::{Note, Step};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_failover::pod_moves::{Cause, Stage};
 use skiff_reconcile::moves::{Workload, request};
-use skiff_types::pod_moves::{Cause, Stage};
 use skiff_view::{Pod, View};
 use std::sync::Arc;
 

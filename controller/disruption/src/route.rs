@@ -4,12 +4,12 @@ use crate::fate::{Data, Fate, is_healthy};
 use crate::needs::template_of;
 use crate::obstacle::Obstacle;
 use crate::question::{Disruption, Question};
+use skiff_failover::fencing::{Failover, is_unreachable};
+use skiff_failover::suspicion;
 use skiff_reconcile::failover::{Policy, Wait, needs_host_data, policy};
 use skiff_reconcile::moves::files::{Files, files};
 use skiff_reconcile::moves::{Departure, departure, pull, tolerates_cordon};
-use skiff_types::fencing::{Failover, is_unreachable};
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::suspicion;
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_view::{Key, Lease, Pod, View};
 
 #[derive(Clone, Debug, PartialEq)]

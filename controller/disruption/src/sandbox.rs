@@ -1,8 +1,8 @@
 //! A copy of the cluster on which the real scheduler places replacements, each assuming the earlier ones.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use skiff_failover::suspicion::SUSPECTED;
 use skiff_scheduler::{Decision, NodeEvaluation, Obstacle, Scheduler};
-use skiff_types::suspicion::SUSPECTED;
 use skiff_view::{Identity, Key, Pod, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! One step of a drain or a rebalance: what the caller does now, and what it waits for.
 
 use jiff::Timestamp;
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_json::{Value, json};
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
 

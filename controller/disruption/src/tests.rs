@@ -3,10 +3,10 @@
 use crate::*;
 use jiff::Timestamp;
 use skiff_api::kinds;
+use skiff_failover::fencing::SPARE_FOR;
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_json::{Value, json};
 use skiff_objects::api_version::split_api_version;
-use skiff_types::fencing::SPARE_FOR;
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Key, Resource, View};
 
 const REBOOT: Disruption = Disruption::Reboot { keeps_pods: true };

@@ -13,7 +13,7 @@ pub(crate) fn is_witness(node: &Node) -> bool {
     let reaches_peers = conditions()
         .any(|condition| condition.type_ == NETWORK_CONDITION && condition.reason.as_deref() == Some(PEERS_REACHABLE));
 
-    is_ready && reaches_peers && !skiff_types::suspicion::is_silent(node)
+    is_ready && reaches_peers && !skiff_failover::suspicion::is_silent(node)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Renewal of the fencing leases that nodes need to run at-most-once pods (see `skiff_types::fencing`). The leader
+//! Renewal of the fencing leases that nodes need to run at-most-once pods (see `skiff_failover::fencing`). The leader
 //! renews the lease of a reachable node once the node knows which pods were moved while it was lost.
 //!
 //! A lost node's pods are only moved while its Node is marked unreachable, and the mark is only removed afterwards. A

@@ -4,8 +4,8 @@ use crate::findings::Findings;
 use crate::observations::Observations;
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
+use skiff_routing::encryption::Order;
 use skiff_types::cidr::is_public;
-use skiff_types::encryption::Order;
 use skiff_view::Key;
 
 const NEXT_STEP: &str = "allow UDP port 51830 between the machines, and run `skiff cluster encrypt`. To accept the \

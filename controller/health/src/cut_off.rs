@@ -5,7 +5,7 @@ use crate::machines::condition;
 use crate::observations::Observations;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::cut_off::{PODS_UNREACHABLE, is_cut_off};
+use skiff_failover::cut_off::{PODS_UNREACHABLE, is_cut_off};
 use skiff_view::Key;
 use std::collections::{BTreeMap, BTreeSet};
 

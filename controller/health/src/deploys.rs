@@ -6,8 +6,8 @@
 use crate::findings::Findings;
 use crate::observations::Observations;
 use jiff::{SignedDuration, Timestamp};
+use skiff_compose_proto::annotations::{Unfinished, lock_name};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
-use skiff_types::compose::{Unfinished, lock_name};
 use skiff_view::Key;
 
 /// Somewhat longer than other commands wait before they take the lock over.

@@ -559,7 +559,7 @@ fn a_compose_service_may_exit_with_zero_unless_it_is_a_site() {
     let exit = |world: &mut World, code: i32| {
         let mut status = unready();
         status["containerStatuses"] = json!([{"name": "web", "state": {"terminated": {"exitCode": code}}}]);
-        let metadata = json!({"annotations": {skiff_types::compose::RESTART: "web=no"}});
+        let metadata = json!({"annotations": {skiff_compose_proto::annotations::RESTART: "web=no"}});
         [1, 2].into_iter().for_each(|number| world.pod(number, json!({"metadata": metadata, "status": status})));
     };
     check(|world| exit(world, 0), &["Critical SiteDown Site shop/shop.example"]);

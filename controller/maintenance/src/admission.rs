@@ -9,7 +9,7 @@ use skiff_disruption::{Interruption, Limits};
 use skiff_procedures::{Procedure, Proposal, Refusal};
 use skiff_routes::operations::{Line, Plan, Request, Start};
 use skiff_routes::reboot::{self, Cancel, Overview, Run, Selection};
-use skiff_types::volume_moves::{Move, Phase};
+use skiff_storage::volume_moves::{Move, Phase};
 use skiff_view::{Key, View};
 
 /// Limits the size of the record.

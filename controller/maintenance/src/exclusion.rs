@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use skiff_health::text::names;
 use skiff_routes::operations::Request;
-use skiff_types::volume_moves::Move;
+use skiff_storage::volume_moves::Move;
 use std::collections::BTreeSet;
 
 /// In the order of the table's rows and columns.

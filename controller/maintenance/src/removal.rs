@@ -4,10 +4,10 @@ use crate::observations::World;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_base::quorum::{self, Absence, Quorum};
+use skiff_failover::suspicion::is_silent;
 use skiff_procedures::{Effect, Refusal, Round, has_lasted};
 use skiff_reconcile::is_node_ready;
 use skiff_routes::operations::{Request, State};
-use skiff_types::suspicion::is_silent;
 use skiff_view::Key;
 
 /// Other operations wait meanwhile. A client whose uninstallation takes longer still requests the deletion.

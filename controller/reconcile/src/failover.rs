@@ -7,9 +7,9 @@ use crate::pods;
 use k8s_openapi::api::apps::v1::DeploymentSpec;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use skiff_failover::fencing::{FAILOVER, Failover, SPARE, UNREACHABLE};
 use skiff_objects::requirement::NodeTerm;
-use skiff_types::fencing::{FAILOVER, Failover, SPARE, UNREACHABLE};
-use skiff_types::taints::tolerates;
+use skiff_objects::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, View};
 
 /// How a pod is replaced.

@@ -18,7 +18,7 @@ pub enum NodeLiveness {
         stage: Stage,
         /// When it entered this stage.
         since: Timestamp,
-        /// The node's fencing lease has expired, so it has stopped its fenced pods (`skiff_types::fencing`).
+        /// The node's fencing lease has expired, so it has stopped its fenced pods (`skiff_failover::fencing`).
         lapsed: bool,
     },
 }

@@ -5,9 +5,9 @@ use crate::owned::{self, Claim, claim, owner_reference};
 use crate::pods;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use skiff_failover::fencing::runs_once;
 use skiff_json::{Value, json};
 use skiff_objects::keys::{Place, is_inherited};
-use skiff_types::fencing::runs_once;
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 

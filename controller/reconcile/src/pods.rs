@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Service, ServicePort, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_json::json;
-use skiff_types::taints::tolerates;
+use skiff_objects::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, Resource};
 use std::collections::HashSet;
 use std::sync::Arc;

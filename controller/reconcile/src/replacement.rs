@@ -1,10 +1,11 @@
-//! Gives a spare, or the replacement of a fenced pod, the image digests of its original ([`skiff_types::original`]).
+//! Gives a spare, or the replacement of a fenced pod, the image digests of its original ([`skiff_failover::original`]).
 
 use crate::action::{Action, Context, Plan};
 use crate::parent::Parent;
+use skiff_failover::fencing::SPARE_FOR;
+use skiff_failover::original;
 use skiff_json::Value;
-use skiff_types::fencing::SPARE_FOR;
-use skiff_types::{meta, original};
+use skiff_types::meta;
 use skiff_view::{Key, Pod, View};
 
 /// The labels that tell the pods of one controller apart. A pod of a newer revision is a deploy, not a replacement.
@@ -47,9 +48,9 @@ mod tests {
     use crate::action::Action;
     use crate::replicaset::ReplicaSets;
     use crate::testing::{World, merge, object, owned_by};
+    use skiff_failover::fencing::LEASE;
+    use skiff_failover::original::{IMAGES, REPLACES};
     use skiff_json::{Value, json};
-    use skiff_types::fencing::LEASE;
-    use skiff_types::original::{IMAGES, REPLACES};
 
     fn pod(name: &str, rest: Value) -> Value {
         let metadata = json!({"labels": {"app": "web"}, "ownerReferences": owned_by("apps/v1", "ReplicaSet", "web")});

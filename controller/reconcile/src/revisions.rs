@@ -9,9 +9,9 @@ use crate::parent::Parent;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
+use skiff_objects::rollback::Rollback;
 use skiff_objects::selector::LabelSelector;
 use skiff_types::read::Decode as _;
-use skiff_types::rollback::Rollback;
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
 

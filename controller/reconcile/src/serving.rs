@@ -16,8 +16,8 @@ use crate::pods;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Service;
 use serde::{Deserialize, Serialize};
-use skiff_types::compose::ALL_PORTS;
-use skiff_types::listening::{Port, PortSet};
+use skiff_compose_proto::annotations::ALL_PORTS;
+use skiff_failover::listening::{Port, PortSet};
 use skiff_view::{Key, Pod, View};
 
 /// An edit of a Service can end the wait for a port, and wakes no workload controller.

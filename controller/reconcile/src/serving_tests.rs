@@ -6,11 +6,11 @@ use crate::endpoints::ServiceEndpoints;
 use crate::replicaset::ReplicaSets;
 use crate::serving::{missing_ports, ports, serves, serves_on};
 use crate::testing::{World, merge, now, object, owned_by};
+use skiff_compose_proto::annotations::{ALL_PORTS, SERVICE_LABEL};
+use skiff_failover::fencing::SPARE_FOR;
+use skiff_failover::listening::{AWAIT_PORTS, EXPECTED_PORTS, LISTENING};
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_json::{Value, json};
-use skiff_types::compose::{ALL_PORTS, SERVICE_LABEL};
-use skiff_types::fencing::SPARE_FOR;
-use skiff_types::listening::{AWAIT_PORTS, EXPECTED_PORTS, LISTENING};
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Key, Pod};
 
 /// In place of ports: the node reports none.

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skiff_json::json;
-use skiff_types::rollback::Rollback;
+use skiff_objects::rollback::Rollback;
 
 pub const STALLED: &str = "Stalled";
 pub const REASON: &str = "RolledBack";

@@ -8,7 +8,7 @@ use crate::node::Node;
 use crate::score::{Score, score};
 use crate::state::State;
 use crate::topology_rules::Part;
-use skiff_types::node_labels::KEEPS_BACKUPS;
+use skiff_objects::node_labels::KEEPS_BACKUPS;
 
 /// The node's score for the class, from the node itself and `part` of the topology counts. None if the class does not
 /// fit.

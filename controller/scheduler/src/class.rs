@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::{
     TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use skiff_compose_proto::annotations;
+use skiff_compose_proto::kept_files::{Ledger, State, key_of};
 use skiff_objects::requirement::{Labels, NodeTerm, Selector};
-use skiff_types::compose;
-use skiff_types::kept_files::{Ledger, State, key_of};
-use skiff_types::taints::tolerates;
+use skiff_objects::taints::tolerates;
 use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -302,9 +302,9 @@ impl PodClass {
 
 /// The nodes that have the files of a Compose service's previous containers.
 fn previous_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
-    let name = pod.labels.get(compose::SERVICE_LABEL)?;
+    let name = pod.labels.get(annotations::SERVICE_LABEL)?;
     let service = view.services.get(&Key::new(&pod.identity.key.namespace, name))?;
-    let nodes = service.metadata.annotations.as_ref()?.get(compose::PREVIOUS_NODES)?;
+    let nodes = service.metadata.annotations.as_ref()?.get(annotations::PREVIOUS_NODES)?;
     Some(named(nodes.split(',').map(String::from).collect()))
 }
 

@@ -6,8 +6,8 @@ use crate::facts::NodeFacts;
 use crate::node::Node;
 use crate::storage::Storage;
 use skiff_objects::requirement::NodeTerm;
+use skiff_objects::taints::lacking_resource;
 use skiff_types::bug;
-use skiff_types::taints::lacking_resource;
 use std::fmt;
 
 /// The reason that a pod does not fit a node. `Display` uses kube-scheduler's wording, which users search for.

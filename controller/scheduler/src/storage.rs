@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, TopologySelectorLabelRequirement, TopologySelectorTerm,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
+use skiff_compose_proto::annotations::PROJECT_LABEL;
 use skiff_objects::messages;
 use skiff_objects::requirement::{Labels, NodeTerm, Selector};
-use skiff_types::compose::PROJECT_LABEL;
-use skiff_types::local_volumes::{DRIVER, LocalVolume, NO_PROVISIONER};
+use skiff_storage::local_volumes::{DRIVER, LocalVolume, NO_PROVISIONER};
 use skiff_types::meta::{list_at, str_at};
 use skiff_types::quantity::Quantity;
 use skiff_view::claims::{is_for_one_pod, node_terms, selected_node, storage};

@@ -9,12 +9,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
+use skiff_failover::fencing::{annotation, has_one_writer, only_node, runs_once};
 use skiff_objects::object::Key;
 use skiff_objects::requirement::{Labels, NodeTerm, Selector};
-use skiff_types::fencing::{annotation, has_one_writer, only_node, runs_once};
+use skiff_storage::replicated;
+pub use skiff_storage::volume_moves::is_held;
 use skiff_types::quantity::Quantity;
-use skiff_types::replicated;
-pub use skiff_types::volume_moves::is_held;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

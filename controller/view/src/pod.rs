@@ -10,13 +10,14 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
-use skiff_types::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
-use skiff_types::listening::{LISTENING, PortSet};
-use skiff_types::pod_moves::{AWAITS_MACHINE, MOVE, Move};
+use skiff_compose_proto::{annotations, kept_files};
+use skiff_failover::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
+use skiff_failover::listening::{LISTENING, PortSet};
+use skiff_failover::original;
+use skiff_failover::pod_moves::{AWAITS_MACHINE, MOVE, Move};
+use skiff_failover::suspicion::SUSPECTED;
 use skiff_types::quantity::Quantity;
 use skiff_types::read::Decode;
-use skiff_types::suspicion::SUSPECTED;
-use skiff_types::{compose, kept_files, original};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -97,7 +98,7 @@ pub struct Pod {
     pub images: Option<Arc<str>>,
 }
 
-/// The state of a pod's fencing lease (`skiff_types::fencing`).
+/// The state of a pod's fencing lease (`skiff_failover::fencing`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
     None,
@@ -237,7 +238,12 @@ impl Status {
         let is_done = |container: &ContainerJson| {
             let has_succeeded = container.state.terminated.as_ref().is_some_and(|exit| exit.exit_code == 0);
             has_succeeded
-                && compose::stays_exited(policies, &container.name, 0, container.restart_count.unsigned_abs().into())
+                && annotations::stays_exited(
+                    policies,
+                    &container.name,
+                    0,
+                    container.restart_count.unsigned_abs().into(),
+                )
         };
         !self.container_statuses.is_empty() && self.container_statuses.iter().all(is_done)
     }
@@ -325,7 +331,7 @@ impl Row for Pod {
         let listening_since =
             condition(LISTENING).filter(|listening| listening.holds).and_then(|listening| listening.since);
         let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
-        let files_key = metadata.annotations.get(compose::KEEP_FILES).filter(|value| kept_files::is_key(value));
+        let files_key = metadata.annotations.get(annotations::KEEP_FILES).filter(|value| kept_files::is_key(value));
         let writes_data = condition(kept_files::WRITES_DATA).map(|condition| condition.holds);
         let volumes = std::mem::take(&mut spec.volumes);
         let writes_host_path = crate::spec::writes_host_path(&spec.take_mounts(), &volumes);
@@ -340,7 +346,7 @@ impl Row for Pod {
         Pod {
             has_completed: metadata
                 .annotations
-                .get(compose::RESTART)
+                .get(annotations::RESTART)
                 .is_some_and(|policies| status.has_completed(policies)),
             failover: metadata.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
             lease: status.lease(metadata.annotations.get(LEASE)),

@@ -6,9 +6,9 @@ use crate::packed::Packed;
 use crate::row::{Row, RowContext};
 use k8s_openapi::api::apps::v1;
 use serde::Deserialize;
+use skiff_failover::listening::{EXPECTED_PORTS, PortSet};
 use skiff_json::Value;
 use skiff_objects::selector::LabelSelector;
-use skiff_types::listening::{EXPECTED_PORTS, PortSet};
 use skiff_types::read::Decode;
 
 /// A cached ReplicaSet.

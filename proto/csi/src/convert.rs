@@ -6,8 +6,9 @@ use crate::csi::{Capabilities, MountVolume, Nothing, Numbered, VolumeCapability}
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeSpec};
 use sha2::{Digest as _, Sha256};
 use skiff_json::Value;
+use skiff_storage::local_volumes;
+use skiff_types::base64;
 use skiff_types::quantity::Quantity;
-use skiff_types::{base64, local_volumes};
 use std::collections::BTreeMap;
 
 skiff_types::message_error! {

@@ -4,7 +4,7 @@ use crate::node::proxy;
 use crate::{Method, Route};
 use serde::{Deserialize, Serialize};
 use skiff_health::placement::Placement;
-use skiff_types::encryption::Stage;
+use skiff_routing::encryption::Stage;
 use std::net::{IpAddr, SocketAddr};
 
 const POD_PATH: &str = "/api/v1/nodes/{node}/proxy/checkup/pods/{id}";

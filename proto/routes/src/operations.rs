@@ -3,7 +3,7 @@
 use crate::{Empty, MachineKind, Method, Right, Route};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_types::volume_moves::Move;
+use skiff_storage::volume_moves::Move;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

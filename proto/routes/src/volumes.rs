@@ -3,9 +3,9 @@
 use crate::{Empty, Route, Stream};
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Move, Survey, TrashEntry};
-use skiff_types::volume_restores::{ReplicatedRequest, RestoreRequest, RestoreStatus};
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Move, Survey, TrashEntry};
+use skiff_storage::volume_restores::{ReplicatedRequest, RestoreRequest, RestoreStatus};
 
 pub static MOVE: Route<MoveRequest, Move> = Route::post("/skiff/admin/volumes/move");
 /// Rolls back the move of a PersistentVolume.
@@ -18,7 +18,7 @@ pub static SURVEY: Route<Vec<String>, Survey, String> = Route::post("/skiff/admi
 /// Takes the ID of an entry of the node's trash.
 pub static UNDELETE: Route<String, (), String> = Route::post("/skiff/admin/volumes/undelete/{node}");
 pub static RESTORE: Route<RestoreRequest, RestoreStatus, String> = Route::post("/skiff/admin/volumes/restore/{node}");
-pub static FOLDER: Route<skiff_folders::Request, skiff_folders::Response, String> =
+pub static FOLDER: Route<skiff_compose_proto::folders::Request, skiff_compose_proto::folders::Response, String> =
     Route::post("/skiff/admin/volumes/folder/{node}");
 /// Streams a volume from a backup to its node.
 pub static UPLOAD: Route<Stream, Empty, (String, String)> = Route::upload("/skiff/admin/volumes/upload/{node}/{*copy}");

@@ -3,15 +3,19 @@
 //!
 //! The configuration is already validated: the servers decide route attachment and cross-namespace references to
 //! Services and Secrets. A host is an exact name, a `*.` wildcard, or empty for any host.
+//!
+//! [`ports`] and [`encryption`] have the other contracts about traffic: the nodes' ports, and the switch to WireGuard.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod annotations;
 mod check;
+pub mod encryption;
 pub mod isolation;
 pub mod outage;
 pub mod ownership;
 mod pattern;
+pub mod ports;
 mod report;
 pub mod restrictions;
 mod rule;

@@ -8,8 +8,8 @@ use crate::records::{Record, Records};
 use anyhow::Result;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skiff_failover::fencing::{LAPSED_MS, LEASE_MS};
 use skiff_types::bug;
-use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::BTreeMap;
 
 /// A monotonic clock in milliseconds. Readings of different machines are never compared.

@@ -1,4 +1,5 @@
-//! Replicated storage on Ceph: what the CLI, the servers and the nodes exchange, and the two fencing protocols.
+//! Local and replicated volumes: what the CLI, the servers and the nodes exchange, and the two fencing protocols of
+//! replicated storage on Ceph.
 //!
 //! [`writer`] protects a volume's data and uses no clock. [`lease`] stops a pod before its replacement starts. Both are
 //! written against [`records::Records`], so the simulator runs them unchanged. See docs/decisions/0048 and 0049.
@@ -14,10 +15,15 @@
 
 pub mod exclusion;
 pub mod lease;
+pub mod local_volumes;
 pub mod measured;
 pub mod observed;
 pub mod records;
+pub mod replicated;
 pub mod request;
 pub mod spec;
 pub mod status;
+pub mod volume_classes;
+pub mod volume_moves;
+pub mod volume_restores;
 pub mod writer;

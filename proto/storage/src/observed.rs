@@ -1,8 +1,8 @@
 //! What Ceph and the nodes report, and the capacity that follows from it.
 
+use crate::replicated::{MONITOR_PORT, OSD_PORTS};
 use crate::spec::{COPIES, Spec};
 use serde::{Deserialize, Serialize};
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

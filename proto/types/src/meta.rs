@@ -196,6 +196,11 @@ pub fn format_micro_time(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
+/// The value of `name` in an annotation that is a comma-separated list of `NAME=VALUE`.
+pub fn value_of<'a>(pairs: &'a str, name: &str) -> Option<&'a str> {
+    pairs.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,8 +3,8 @@
 
 use super::Outcome;
 use super::ceph::Ceph;
+use skiff_failover::fencing::{LAPSED_MS, LEASE_MS};
 use skiff_storage::lease::{self, Observer};
-use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

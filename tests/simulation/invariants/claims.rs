@@ -3,7 +3,7 @@
 use super::accessors::{bound_to, is_active};
 use super::{DATA, ONE_VOLUME, PLAN_MS, REACHED, USED, Violation};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_types::fencing::only_node;
+use skiff_failover::fencing::only_node;
 use skiff_view::{Change, ClaimState, Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 

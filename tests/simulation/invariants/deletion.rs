@@ -3,8 +3,8 @@
 use super::accessors::{bound_to, is_active, is_namespace_terminating, origin, set_of};
 use super::{CONTROLLED, DRIVEN, HELD, ORPHANS, PLAN_MS, PODS_FIRST, Violation};
 use k8s_openapi::api::core::v1::Node;
+use skiff_failover::fencing::Failover;
 use skiff_reconcile::failover::{Policy, policy};
-use skiff_types::fencing::Failover;
 use skiff_view::{Change, Identity, Key, Lease, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 use super::accessors::{app, is_active};
 use super::{ADDRESSES, BUDGET, HANDOVER, PLAN_MS, QUOTA, Violation};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_types::pod_moves::Stage;
+use skiff_failover::pod_moves::Stage;
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 
 use super::space::Image;
 use skiff_storage::observed::{DELETED, TRASH, reserved_bytes};
-use skiff_types::volume_moves::TrashEntry;
+use skiff_storage::volume_moves::TrashEntry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason of the copy that is taken before a file system is checked.
@@ -75,7 +75,7 @@ pub fn surplus_copies<'a>(oldest_first: &'a [TrashEntry], image: &str) -> Vec<&'
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_types::volume_moves::MovedVolume;
+    use skiff_storage::volume_moves::MovedVolume;
 
     /// Each word is an image of 10 bytes, `NAME[,+SNAPSHOT][,-HIDDEN][,<PARENT]`. A name with `t` is in the trash.
     fn pool(text: &str) -> Images {

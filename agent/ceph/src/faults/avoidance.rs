@@ -8,7 +8,7 @@ use crate::node::NodeStorage;
 use anyhow::Result;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
-use skiff_types::replicated::MONITOR_PORT;
+use skiff_storage::replicated::MONITOR_PORT;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::timeout;

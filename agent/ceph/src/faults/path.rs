@@ -6,7 +6,7 @@
 
 use futures_util::future::join_all;
 use skiff_storage::observed::Role;
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
+use skiff_storage::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Measures how long the mounted volumes have waited, from the counters of their block devices.
 
 use skiff_base::mountinfo::{self, Mount};
-use skiff_types::replicated::DRIVER;
+use skiff_storage::replicated::DRIVER;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

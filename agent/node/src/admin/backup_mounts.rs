@@ -32,13 +32,13 @@ impl fmt::Display for Replaced {
 pub fn replaced(pods: &PodDirectory, folder: &Key) -> Vec<Replaced> {
     let mut found = Vec::new();
     for ((_, name), pod) in backup_pause::writers(pods, folder) {
-        let mounts = skiff_folders::container_mounts(&pod.object);
+        let mounts = skiff_compose_proto::folders::container_mounts(&pod.object);
         let inside = mounts.into_iter().filter(|mount| Path::new(&mount.path).starts_with(&folder.1));
 
         for mount in inside.filter(|mount| mount.is_written() && !mount.is_excluded) {
             let source = Path::new(&mount.path).join(mount.mount.sub_path.as_deref().unwrap_or_default());
             if is_replaced(source.components().as_path(), &mount.mount.mount_path, &pids(&pod, mount.container)) {
-                let service = skiff_folders::service_of(&pod.object).unwrap_or(&name).into();
+                let service = skiff_compose_proto::folders::service_of(&pod.object).unwrap_or(&name).into();
                 found.push(Replaced { path: mount.path, service });
             }
         }

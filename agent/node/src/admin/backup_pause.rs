@@ -96,9 +96,11 @@ pub fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
     let writes = |pod: &PodSnapshot| {
         if claim.1.starts_with('/') {
             // A tenant's folder never pauses the pods of another.
-            let overlaps = |mount: &skiff_folders::Mount| skiff_folders::overlaps(&mount.path, &claim.1);
+            let overlaps = |mount: &skiff_compose_proto::folders::Mount| {
+                skiff_compose_proto::folders::overlaps(&mount.path, &claim.1)
+            };
             return pod.object.metadata.namespace.as_ref() == Some(&claim.0)
-                && skiff_folders::written_by(&pod.object).iter().any(overlaps);
+                && skiff_compose_proto::folders::written_by(&pod.object).iter().any(overlaps);
         }
 
         let mut volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

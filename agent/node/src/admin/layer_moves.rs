@@ -6,8 +6,8 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Deserialize;
+use skiff_compose_proto::kept_files::{Found, LayerId, Step};
 use skiff_pods::LayerMoves;
-use skiff_types::kept_files::{Found, LayerId, Step};
 use std::sync::Arc;
 
 type Moves = State<Arc<LayerMoves>>;

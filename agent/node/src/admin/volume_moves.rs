@@ -7,8 +7,8 @@ use axum::{Json, Router};
 use futures_util::TryStreamExt as _;
 use http::StatusCode;
 use skiff_pods::{VolumeMoves, VolumeRestores};
-use skiff_types::volume_moves::{StepRequest, Survey};
-use skiff_types::volume_restores::{RestoreRequest, RestoreStatus};
+use skiff_storage::volume_moves::{StepRequest, Survey};
+use skiff_storage::volume_restores::{RestoreRequest, RestoreStatus};
 use std::io::{self, BufReader, BufWriter, Read as _};
 use std::sync::Arc;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
@@ -80,8 +80,8 @@ async fn restore(State(restores): Restores, Json(request): Json<RestoreRequest>)
 
 async fn restore_folder(
     State(restores): Restores,
-    Json(request): Json<skiff_folders::Request>,
-) -> Response<Json<skiff_folders::Response>> {
+    Json(request): Json<skiff_compose_proto::folders::Request>,
+) -> Response<Json<skiff_compose_proto::folders::Response>> {
     on_thread(move || restores.handle_folder(&request)).await.map(Json)
 }
 

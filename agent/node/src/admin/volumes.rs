@@ -11,12 +11,12 @@ use axum::extract::{Path as UrlPath, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skiff_folders::Folder;
+use skiff_compose_proto::folders::Folder;
 use skiff_pods::{Key, LocalFolders, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
 use skiff_restic::remote::{Connection, Job};
 use skiff_restic::{INCONSISTENT, Password, Repository, Saved};
+use skiff_storage::local_volumes::is_directory_name;
 use skiff_tree::{Check, Pass, Pause};
-use skiff_types::local_volumes::is_directory_name;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -105,15 +105,15 @@ fn stream_archive(
 async fn folder_states(
     State(volumes): State<Volumes>,
     Json(folders): Json<Vec<Folder>>,
-) -> Response<Json<Vec<skiff_folders::State>>> {
+) -> Response<Json<Vec<skiff_compose_proto::folders::State>>> {
     let state = move |folder: &Folder| {
         let writers = backup_pause::writers(&volumes.pods, &(folder.namespace.clone(), folder.path.clone()));
-        let mut mounts = writers.iter().flat_map(|(_, pod)| skiff_folders::written_by(&pod.object));
+        let mut mounts = writers.iter().flat_map(|(_, pod)| skiff_compose_proto::folders::written_by(&pod.object));
         let state = LocalFolders::new(&volumes.dir).state(folder, mounts.any(|mount| mount.path == folder.path));
 
         state.unwrap_or_else(|error| {
             tracing::warn!(%folder, "cannot inspect the folder: {error}");
-            skiff_folders::State::Unknown
+            skiff_compose_proto::folders::State::Unknown
         })
     };
 
@@ -251,7 +251,7 @@ impl Volumes {
 
     /// Returns the path of a volume or a folder, and the pause of its pods.
     fn open(&self, directory: &str, claim: Key) -> io::Result<(PathBuf, ClaimPause<'_>)> {
-        if skiff_folders::is_id(directory) {
+        if skiff_compose_proto::folders::is_id(directory) {
             let folders = LocalFolders::new(&self.dir);
             let folder = folders.readable(directory).map_err(io::Error::other)?;
             let claim = (folder.namespace.clone(), folder.path.clone());

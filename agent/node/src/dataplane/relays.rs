@@ -9,7 +9,7 @@ use skiff_network::firewall::Restrictions;
 use skiff_network::{Protocol, rules};
 use skiff_pods::Key;
 use skiff_routing::Socket;
-use skiff_types::ports::{IPV6_PORTS, IPV6_PORTS_MAX};
+use skiff_routing::ports::{IPV6_PORTS, IPV6_PORTS_MAX};
 use std::collections::BTreeMap;
 
 /// Each relay is a socket.

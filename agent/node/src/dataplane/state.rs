@@ -4,12 +4,12 @@
 use super::protocol::Update;
 use super::{health, ingress, node_health};
 use crate::tables::Tables;
+use skiff_compose_proto::annotations::HOST_NETWORK;
 use skiff_daemon::supervise;
 use skiff_dns::Zone;
 use skiff_ingress::{Ipv6Relay, Table};
 use skiff_network::rules;
 use skiff_pods::Key;
-use skiff_types::compose::HOST_NETWORK;
 use std::net::IpAddr;
 
 pub struct DataPlaneState {

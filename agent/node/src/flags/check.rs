@@ -5,9 +5,10 @@ use crate::requests;
 use k8s_openapi::api::core::v1::Taint;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
+use skiff_objects::node_labels::is_restricted;
+use skiff_objects::taints;
 use skiff_types::keys::JOIN_TAINTS;
-use skiff_types::node_labels::is_restricted;
-use skiff_types::{meta, taints};
+use skiff_types::meta;
 use std::time::Duration;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);

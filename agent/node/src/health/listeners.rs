@@ -7,11 +7,11 @@
 use super::port_reports::{Occasion, Schedule, open_ports};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use skiff_failover::pod_moves::MOVE;
 use skiff_health::observed::ClosedPort;
 use skiff_network::listeners::{self, Listeners};
 use skiff_pods::{Key, MeasuredPorts, PodDirectory, PodSnapshot};
 use skiff_types::keys::LOOPBACK_CONDITION;
-use skiff_types::pod_moves::MOVE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -4,9 +4,9 @@
 use super::latest::publish;
 use crate::context::Agent;
 use skiff_daemon::polling::next_round;
+use skiff_failover::cut_off::is_cut_off;
 use skiff_health::observed::INTERVAL;
 use skiff_network::Overlay;
-use skiff_types::cut_off::is_cut_off;
 use skiff_types::keys::PEER_SAMPLE;
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -3,7 +3,7 @@
 //! The kernel announces no new listener, so it is polled: often while the pod is young, and at once when it is asked to
 //! move. Each report is a write to the store, so a pod whose ports keep changing is reported ever more rarely.
 
-use skiff_types::listening::{Port, PortSet};
+use skiff_failover::listening::{Port, PortSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use skiff_health::disk::Space;
 use skiff_health::forecast::Forecast;
 use skiff_health::observed::VolumeSpace;
 use skiff_pods::Key;
-use skiff_types::local_volumes::LocalVolume;
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_volumes::VolumeStats;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,10 +2,10 @@
 
 use super::frame::Frame;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_compose_proto::annotations::SERVICE_LABEL;
 use skiff_health::process::Role;
 use skiff_health::process_monitor::Usage;
 use skiff_routes::history::{Counts, Coverage, Key};
-use skiff_types::compose::SERVICE_LABEL;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 

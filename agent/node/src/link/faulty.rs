@@ -5,8 +5,8 @@
 use super::Link;
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::Node;
+use skiff_failover::fencing::annotation;
 use skiff_proto::fleet as pb;
-use skiff_types::fencing::annotation;
 use std::net::SocketAddr;
 
 /// The leader sets it on the Node, and includes it in the summary for peers.

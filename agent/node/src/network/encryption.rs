@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use skiff_daemon::tasks::TaskResult;
 use skiff_network::Network;
 use skiff_network::encrypted::keys::{NodeKeyPair, verified};
-use skiff_types::encryption::Stage;
+use skiff_routing::encryption::Stage;
 use skiff_types::keys::WIREGUARD_KEY;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_network::{Network, Overlay};
-use skiff_types::encryption::{Order, Stage};
+use skiff_routing::encryption::{Order, Stage};
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 

@@ -1,8 +1,8 @@
 //! Delays a shutdown while the files of this node's former pods are on their way to their replacements.
 
 use crate::link::Link;
+use skiff_compose_proto::kept_files::{Layer, Ledger, State};
 use skiff_pods::DesiredState;
-use skiff_types::kept_files::{Layer, Ledger, State};
 use std::time::{Duration, Instant};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@
 
 use crate::link::Link;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_types::pod_moves::{MOVE, Move, Stage};
+use skiff_failover::pod_moves::{MOVE, Move, Stage};
 use std::time::{Duration, Instant};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -53,8 +53,8 @@ fn awaits_spare(pod: &Pod, waited: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_failover::pod_moves::Cause;
     use skiff_json::json;
-    use skiff_types::pod_moves::Cause;
 
     #[test]
     fn only_a_ready_replica_with_a_prospect_is_awaited() {

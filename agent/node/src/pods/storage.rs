@@ -6,9 +6,9 @@ use nix::unistd::Pid;
 use skiff_ceph::Fault;
 use skiff_ceph::leases::{self, Owned};
 use skiff_daemon::tasks::TaskResult;
+use skiff_failover::fencing::LEASE;
 use skiff_pods::{PodDirectory, PodEvent, Report};
 use skiff_runtime::boottime_ms;
-use skiff_types::fencing::LEASE;
 
 pub async fn note_leases(agent: &'static Agent) -> TaskResult {
     leases::note(&agent.storage, || owned_pods(agent)).await

@@ -5,8 +5,8 @@ use crate::data::kept_layers::containers;
 use crate::logging::spawn_step;
 use crate::steps::data_watch;
 use crate::storage::{kept_files, layer_data};
-use skiff_types::kept_files::key_of;
-use skiff_types::pod_moves::MOVE;
+use skiff_compose_proto::kept_files::key_of;
+use skiff_failover::pod_moves::MOVE;
 use tokio_util::task::AbortOnDropHandle;
 
 impl PodActor {

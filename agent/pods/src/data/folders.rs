@@ -10,7 +10,7 @@ use super::local_volumes::awaited_data;
 use crate::life::observed::AwaitedData;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skiff_folders::{COPIES, Folder, State, is_id};
+use skiff_compose_proto::folders::{COPIES, Folder, State, is_id};
 use skiff_runtime::{durable, private};
 use std::fs::{self, DirBuilder, File};
 use std::io;

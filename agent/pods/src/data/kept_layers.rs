@@ -15,8 +15,8 @@ use crate::storage::local_storage::StorageLimits;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_compose_proto::kept_files::{Ledger, State, key_of};
 use skiff_daemon::tasks::TaskResult;
-use skiff_types::kept_files::{Ledger, State, key_of};
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -298,8 +298,8 @@ pub async fn run(ctx: Arc<Context>) -> TaskResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_compose_proto::annotations::KEEP_FILES;
     use skiff_json::{from_value, json};
-    use skiff_types::compose::KEEP_FILES;
 
     fn metadata(key: &str) -> skiff_json::Value {
         json!({"namespace": "shop", "annotations": {KEEP_FILES: key}})

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use skiff_runtime::{durable, private};
-use skiff_types::volume_moves::Step;
+use skiff_storage::volume_moves::Step;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_objects::reads;
-use skiff_types::volume_moves::{MovedVolume, TrashEntry};
+use skiff_storage::volume_moves::{MovedVolume, TrashEntry};
 use skiff_volumes::log_if_slow;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

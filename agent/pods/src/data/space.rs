@@ -2,7 +2,7 @@
 
 use crate::context::PodsConfig;
 use crate::pressure::signals::Signal;
-use skiff_types::volume_moves::Amount;
+use skiff_storage::volume_moves::Amount;
 use std::io;
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 use skiff_daemon::tasks::TaskResult;
 use skiff_runtime::{durable, private};
-use skiff_types::volume_moves::{MovedVolume, TrashEntry};
+use skiff_storage::volume_moves::{MovedVolume, TrashEntry};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use crate::storage::disk_usage::{deleted_but_open, disk_usage};
 use crate::streams::directory::{PodDirectory, PodSnapshot};
 use crate::volumes::claim;
 use skiff_health::usage::{Content, Item};
-use skiff_types::local_volumes::{LocalVolume, is_directory_name};
+use skiff_storage::local_volumes::{LocalVolume, is_directory_name};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -110,7 +110,7 @@ fn writes_to_claim(pod: &PodSnapshot, key: &Key) -> bool {
 fn folders(pods: &[(Key, PodSnapshot)]) -> Vec<Entry> {
     let mut by_path = BTreeMap::<String, Entry>::new();
     for (key, pod) in pods {
-        let mounts = skiff_folders::written_by(&pod.object);
+        let mounts = skiff_compose_proto::folders::written_by(&pod.object);
         for mount in &mounts {
             if mounts.iter().any(|other| is_inside(&mount.path, &other.path)) {
                 continue;

@@ -15,8 +15,8 @@ use crate::spec::resources::containers;
 use crate::streams::directory::PodDirectory;
 use crate::volumes::claims;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_types::fencing::{FAILOVER, SPARE};
-use skiff_types::pod_moves::AWAITS_MACHINE;
+use skiff_failover::fencing::{FAILOVER, SPARE};
+use skiff_failover::pod_moves::AWAITS_MACHINE;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -13,7 +13,7 @@ use crate::pressure::ranking::{self, Candidate, Rule};
 use crate::pressure::signals::{Resource, Signal, is_memory_stalling};
 use crate::pressure::thresholds::Shortage;
 use crate::streams::directory::PodDirectory;
-use skiff_types::compose::KEEP_FILES;
+use skiff_compose_proto::annotations::KEEP_FILES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -33,7 +33,7 @@ struct Holder {
 impl Holder {
     fn of(pod: &Pod) -> Holder {
         let id = identity(pod);
-        let folders = skiff_folders::written_by(pod).into_iter().map(|mount| mount.path).collect();
+        let folders = skiff_compose_proto::folders::written_by(pod).into_iter().map(|mount| mount.path).collect();
         Holder { uid: id.uid, key: (id.namespace, id.name), claims: claims(pod).collect(), folders }
     }
 
@@ -90,7 +90,8 @@ impl RunningPods {
     /// The pods that may have processes and write to a folder, or to one above or below it.
     pub fn writers_of(&self, path: &str) -> Vec<Key> {
         let holders = self.0.lock();
-        let writes = |holder: &&Holder| holder.folders.iter().any(|folder| skiff_folders::overlaps(folder, path));
+        let writes =
+            |holder: &&Holder| holder.folders.iter().any(|folder| skiff_compose_proto::folders::overlaps(folder, path));
         holders.values().filter(writes).map(|holder| holder.key.clone()).collect()
     }
 

@@ -1,14 +1,15 @@
 //! The node's fencing lease, which at-most-once pods need to keep running, and the task that forwards it to each pod's
-//! shim process (helper). See `skiff_types::fencing`.
+//! shim process (helper). See `skiff_failover::fencing`.
 
 use crate::desired::DesiredState;
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
 use crate::volumes::claim;
 use k8s_openapi::api::core::v1::Pod;
+use skiff_failover::fencing::LEASE;
 use skiff_runtime::{Pod as RuntimePod, boottime_ms};
-use skiff_types::fencing::LEASE;
-use skiff_types::{bug, replicated};
+use skiff_storage::replicated;
+use skiff_types::bug;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -1,10 +1,10 @@
-//! The ports in the status of a pod without a readiness probe ([`skiff_types::listening`]). The node measures them, and
+//! The ports in the status of a pod without a readiness probe ([`skiff_failover::listening`]). The node measures them, and
 //! sends them to the pod's actor.
 
 use crate::life::restart::is_sidecar;
 use crate::spec::critical::is_static;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_types::listening::{AWAIT_PORTS, PortSet};
+use skiff_failover::listening::{AWAIT_PORTS, PortSet};
 use tokio::sync::watch;
 
 /// The result of listing a pod's sockets.

@@ -8,7 +8,7 @@ use crate::outcome::PodOutcome;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use skiff_types::listening::PortSet;
+use skiff_failover::listening::PortSet;
 use std::collections::BTreeMap;
 
 /// The observed state of a pod.

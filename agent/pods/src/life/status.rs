@@ -21,10 +21,10 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use skiff_types::fencing::LEASED;
-use skiff_types::kept_files::WRITES_DATA;
-use skiff_types::listening::{LISTENING, PortSet};
-use skiff_types::pod_moves::AWAITS_MACHINE;
+use skiff_compose_proto::kept_files::WRITES_DATA;
+use skiff_failover::fencing::LEASED;
+use skiff_failover::listening::{LISTENING, PortSet};
+use skiff_failover::pod_moves::AWAITS_MACHINE;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -416,7 +416,7 @@ impl Conditions<'_> {
         let is_owned = |kind: &str| {
             OWNED_CONDITIONS.contains(&kind)
                 || RESIZE.contains(&kind)
-                || [RESTARTING, LEASED, WRITES_DATA, LISTENING, skiff_types::suspicion::SUSPECTED].contains(&kind)
+                || [RESTARTING, LEASED, WRITES_DATA, LISTENING, skiff_failover::suspicion::SUSPECTED].contains(&kind)
         };
         api_conditions.into_iter().flatten().filter(move |condition| !is_owned(&condition.type_))
     }

@@ -8,7 +8,7 @@ use crate::pressure::thresholds::Shortage;
 use crate::spec::critical::{Tier, is_critical};
 use crate::spec::resources::{has_claim, qos_class};
 use k8s_openapi::api::core::v1::{Pod, Taint};
-use skiff_types::taints::tolerates;
+use skiff_objects::taints::tolerates;
 use std::collections::BTreeMap;
 
 /// The node's active pressure conditions.

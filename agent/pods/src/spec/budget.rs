@@ -3,6 +3,7 @@
 //! References multiply: a small spec can name one large value many times. Each budget is charged before the bytes are
 //! copied.
 
+use super::expand;
 use k8s_openapi::api::core::v1::Pod;
 use std::cell::Cell;
 
@@ -51,7 +52,7 @@ impl Budget {
         // The tail has no closing parenthesis, and searching it for each `$(` would take quadratic time.
         let (head, tail) = text.split_at(text.rfind(')').map_or(0, |index| index + 1));
         let error = Cell::new(None);
-        let expanded = skiff_types::expand::expand(head, |name| {
+        let expanded = expand::expand(head, |name| {
             let value = lookup(name)?;
             self.charge(value.len()).map(|()| value.to_owned()).map_err(|reason| error.set(Some(reason))).ok()
         });
@@ -68,7 +69,7 @@ mod tests {
         let lookup = |name: &str| (name == "A").then_some("value");
 
         for text in ["", "$(A)", "$(A)$$(A", "$$$(A)$$$", "$(B)$($(", "$$)$$", "é$(A)é$"] {
-            let expected = skiff_types::expand::expand(text, |name| lookup(name).map(str::to_owned));
+            let expected = expand::expand(text, |name| lookup(name).map(str::to_owned));
             assert_eq!(Budget::new("it", 5).expand(text, lookup), Ok(expected), "{text}");
         }
 

@@ -1,9 +1,9 @@
-//! Reads the annotations that request Docker's behaviour for a pod; see [`skiff_types::compose`].
+//! Reads the annotations that request Docker's behaviour for a pod; see [`skiff_compose_proto::annotations`].
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_compose_proto::annotations::{self, DEVICES, DOCKER_NETWORK, RESTART};
 use skiff_json::{Value, json};
 use skiff_runtime::{ContainerSpec, Device, ImageStore};
-use skiff_types::compose::{self, DEVICES, DOCKER_NETWORK, RESTART};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::{fs, io};
@@ -15,7 +15,7 @@ fn annotation<'p>(pod: &'p Pod, key: &str) -> &'p str {
 
 /// The value for a container or volume in an annotation of `NAME=VALUE` pairs.
 pub fn setting<'p>(pod: &'p Pod, key: &str, name: &str) -> Option<&'p str> {
-    compose::value_of(annotation(pod, key), name)
+    skiff_types::meta::value_of(annotation(pod, key), name)
 }
 
 pub fn has_docker_network(pod: &Pod) -> bool {
@@ -23,17 +23,17 @@ pub fn has_docker_network(pod: &Pod) -> bool {
 }
 
 pub fn keeps_files(pod: &Pod) -> bool {
-    !matches!(annotation(pod, compose::KEEP_FILES), "" | "false")
+    !matches!(annotation(pod, annotations::KEEP_FILES), "" | "false")
 }
 
 /// The grace period in seconds, if the container's next restart was requested.
 pub fn requested_restart(pod: &Pod, container: &str, restarts: u32) -> Option<u64> {
-    let (count, grace) = setting(pod, compose::RESTART_REQUESTS, container)?.split_once(':')?;
+    let (count, grace) = setting(pod, annotations::RESTART_REQUESTS, container)?.split_once(':')?;
     grace.parse::<u32>().ok().filter(|_| count.parse() == Ok(restarts.saturating_add(1))).map(u64::from)
 }
 
 pub fn stays_exited(pod: &Pod, container: &str, exit_code: i32, restarts: u32) -> bool {
-    compose::stays_exited(annotation(pod, RESTART), container, exit_code.into(), restarts.into())
+    annotations::stays_exited(annotation(pod, RESTART), container, exit_code.into(), restarts.into())
 }
 
 /// The ID, volumes and health check of a local image, as JSON.
@@ -43,7 +43,7 @@ pub fn describe_image(images: &ImageStore, id: &str) -> Result<String, String> {
     let document: Value = skiff_json::from_slice(&text).map_err(|error| error.to_string())?;
 
     let mut description = json!({"Id": id});
-    for key in compose::IMAGE_FIELDS {
+    for key in annotations::IMAGE_FIELDS {
         description[key] = document["config"][key].clone();
     }
     Ok(description.to_string())

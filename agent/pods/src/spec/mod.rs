@@ -9,6 +9,7 @@ pub mod critical;
 pub mod docker;
 pub mod env;
 pub mod ephemeral;
+mod expand;
 pub mod fields;
 pub mod original;
 pub mod resources;

@@ -1,9 +1,9 @@
-//! The image that a spare or a fenced pod's replacement takes over from its original ([`skiff_types::original`]).
+//! The image that a spare or a fenced pod's replacement takes over from its original ([`skiff_failover::original`]).
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_failover::original;
 use skiff_runtime::image::{Digest, ImageName, architecture};
-use skiff_types::original;
 
 /// How long a pod waits for a digest that cannot be pulled. A registry may have deleted it, and then the workload
 /// would stay down.

@@ -303,7 +303,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
 
     let annotated =
         pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(skiff_types::keys::IMAGE_USER));
-    let image_user = docker::setting(pod, skiff_types::compose::IMAGE_USERS, &container.name)
+    let image_user = docker::setting(pod, skiff_compose_proto::annotations::IMAGE_USERS, &container.name)
         .unwrap_or(annotated.unwrap_or(&image.user));
     if container_context.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
         let user = image_user.split(':').next().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Grants the [resource limits](skiff_types::ulimits) of a container, as far as its privileges and the node allow.
+//! Grants the [resource limits](skiff_compose_proto::ulimits) of a container, as far as its privileges and the node allow.
 
 use crate::spec::docker;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_compose_proto::ulimits::{CAPABILITY, NAMES, ULIMITS, UNLIMITED, Ulimit};
 use skiff_runtime::Rlimit;
-use skiff_types::ulimits::{CAPABILITY, NAMES, ULIMITS, UNLIMITED, Ulimit};
 use std::{fs, io};
 
 const CAP_SYS_RESOURCE: u64 = 1 << 24;

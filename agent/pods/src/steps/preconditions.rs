@@ -11,9 +11,9 @@ use crate::life::observed::AwaitedData;
 use crate::storage::projection::fs_group;
 use crate::volumes::claims;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
-use skiff_types::local_volumes::{LocalVolume, was_used};
-use skiff_types::{replicated, volume_moves};
+use skiff_compose_proto::folders::{Folder, USED_FOLDERS, USED_PATHS};
+use skiff_storage::local_volumes::{LocalVolume, was_used};
+use skiff_storage::{replicated, volume_moves};
 use skiff_volumes::log_if_slow;
 use std::path::Path;
 use tracing::Instrument as _;
@@ -87,13 +87,14 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
 async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow::Result<()> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let folder = |path: &str| Folder::new(namespace, &ctx.config.node_name, path);
-    let mounted: Vec<_> = skiff_folders::container_mounts(pod).iter().map(|mount| folder(&mount.path)).collect();
-    if skiff_folders::service_of(pod).is_none() || mounted.is_empty() {
+    let mounted: Vec<_> =
+        skiff_compose_proto::folders::container_mounts(pod).iter().map(|mount| folder(&mount.path)).collect();
+    if skiff_compose_proto::folders::service_of(pod).is_none() || mounted.is_empty() {
         return Ok(());
     }
 
     // The leader of an older release lists no paths.
-    let written = skiff_folders::written_by(pod);
+    let written = skiff_compose_proto::folders::written_by(pod);
     let mount_paths = written.iter().filter(|mount| !mount.is_excluded).map(|mount| mount.path.clone());
     let paths = mount_paths.chain(used_paths(namespace, state));
     let used: Vec<_> = paths.map(|path| folder(&path)).filter(|folder| is_listed_as_used(folder, state)).collect();
@@ -115,7 +116,7 @@ fn used_paths(namespace: &str, state: &DesiredState) -> Vec<String> {
     let local_services = state.services.namespace(namespace);
     let lists = local_services.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_PATHS));
     let paths = lists.flat_map(|list| skiff_json::from_str::<Vec<String>>(list).unwrap_or_default());
-    paths.filter(|path| skiff_folders::may_hold_data(Path::new(path))).collect()
+    paths.filter(|path| skiff_compose_proto::folders::may_hold_data(Path::new(path))).collect()
 }
 
 fn is_listed_as_used(folder: &Folder, state: &DesiredState) -> bool {

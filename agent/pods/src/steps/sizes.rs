@@ -5,7 +5,7 @@ use crate::storage::quota;
 use crate::volumes::claim;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_csi::convert::size_bytes;
-use skiff_types::local_volumes::LocalVolume;
+use skiff_storage::local_volumes::LocalVolume;
 
 /// The volume directories must exist. The event is emitted only if `is_first` is set.
 pub async fn enforce(ctx: &Context, pod: &Pod, is_first: bool) {

@@ -1,8 +1,8 @@
 //! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use skiff_compose_proto::annotations::{NODE_NAMES, POD_NAMES, PROJECT_LABEL};
 use skiff_routes::builds::IDLE_IMAGE;
-use skiff_types::compose::{NODE_NAMES, POD_NAMES, PROJECT_LABEL};
 use std::net::IpAddr;
 
 /// The pod's hostname.

@@ -9,7 +9,7 @@ use crate::objects::{Key, ObjectMap};
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolume, Pod, Volume};
 use skiff_csi::convert::is_block;
 use skiff_runtime::Tmpfs;
-use skiff_types::local_volumes::LocalVolume;
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_types::quantity::Quantity;
 use skiff_volumes::{KubeletDir, MountSpec};
 use std::fs;
@@ -356,10 +356,10 @@ mod tests {
 
         let claim =
             |name: &str, read_only: bool| json!({"persistentVolumeClaim": {"claimName": name, "readOnly": read_only}});
-        let local = skiff_types::local_volumes::location_spec("pvc-1", "n1", "n1");
+        let local = skiff_storage::local_volumes::location_spec("pvc-1", "n1", "n1");
         check(claim("c", false), local.clone(), Ok(("/kept/pvc-1", false)));
 
-        let elsewhere = skiff_types::local_volumes::location_spec("pvc-1", "n2", "n2");
+        let elsewhere = skiff_storage::local_volumes::location_spec("pvc-1", "n2", "n2");
         check(claim("c", false), elsewhere, Err("the volume \"pv\" is on node n2"));
         check(claim("c", true), json!({"hostPath": {"path": "/srv"}}), Ok(("/srv", true)));
         check(claim("c", false), json!({"local": {"path": "/disk"}}), Ok(("/disk", false)));

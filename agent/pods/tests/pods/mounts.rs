@@ -59,7 +59,7 @@ fn applies_fs_group() -> Result<(), Failed> {
         fs::write(&outside, "")?;
         symlink(&outside, dir.join("link"))?;
 
-        let spec = skiff_types::local_volumes::location_spec("pvc-1", "node-1", "node-1");
+        let spec = skiff_storage::local_volumes::location_spec("pvc-1", "node-1", "node-1");
         let volume = Arc::new(skiff_json::from_value(json!({"metadata": {"name": "pvc-1"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
 

@@ -4,7 +4,7 @@ use super::fixture::{IMAGE, Test, equal, with};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use libtest_mimic::Failed;
 use skiff_json::{Value, json};
-use skiff_types::local_volumes;
+use skiff_storage::local_volumes;
 use std::sync::Arc;
 
 pub const TESTS: &[Test] = &[

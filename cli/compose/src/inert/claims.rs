@@ -3,8 +3,8 @@
 use super::edit::{containers, pod_of};
 use crate::names::{LOOPBACK_ANNOTATION, NETWORK_LABEL};
 use serde::{Deserialize, Serialize};
+use skiff_compose_proto::annotations::JOINED_WITH;
 use skiff_json::Value;
-use skiff_types::compose::JOINED_WITH;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fmt;

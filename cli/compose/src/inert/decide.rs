@@ -6,8 +6,8 @@ use super::lineage::{Occasion, Restraint};
 use super::note::Note;
 use super::pods::{restrain_ports, restrain_volumes};
 use crate::names::{LOOPBACK_ANNOTATION, PROJECT_LABEL, STOPPED};
+use skiff_compose_proto::annotations::{HOST_NETWORK, NETWORKS};
 use skiff_json::Value;
-use skiff_types::compose::{HOST_NETWORK, NETWORKS};
 use skiff_types::{base64, meta};
 use std::collections::BTreeSet;
 

@@ -7,7 +7,7 @@ use super::claims::{Claim, Claims};
 use crate::version;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
-use skiff_folders::{COPIES, NODE_VOLUMES, may_hold_data};
+use skiff_compose_proto::folders::{COPIES, NODE_VOLUMES, may_hold_data};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeSet;

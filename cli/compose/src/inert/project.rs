@@ -6,8 +6,8 @@ use super::lineage::Restraint;
 use crate::names::{HELPER_LABEL, NETWORK_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, dns_label};
 use crate::origin::Origin;
 use crate::record::{Place, Record};
+use skiff_compose_proto::annotations::OWN_NETWORKS;
 use skiff_json::Value;
-use skiff_types::compose::OWN_NETWORKS;
 use skiff_types::meta;
 
 /// The claims of a namespace's objects, and of its projects that are down. `None` if nothing shows what they are.

@@ -12,8 +12,8 @@ use skiff_network::virtual_ip;
 use skiff_node::flags::network_args::NetworkArgs;
 use skiff_node::flags::pressure_args::PressureArgs;
 use skiff_objects::components::{ComponentError, Disabled};
+use skiff_objects::taints;
 use skiff_server::{ClusterSettings, HostNetwork, VirtualIpHost};
-use skiff_types::taints;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ pub struct ServerArgs {
     eviction_grace_ms: i64,
     /// Time without heartbeats after which a node that no other node reaches is suspected and loses its endpoints; the
     /// Node annotation skiff.dev/suspicion-timeout overrides it
-    #[arg(long, env = "SKIFF_NODE_SUSPICION_TIMEOUT", default_value = "1s", value_name = "DURATION", value_parser = skiff_types::suspicion::parse_timeout, help_heading = "Failover")]
+    #[arg(long, env = "SKIFF_NODE_SUSPICION_TIMEOUT", default_value = "1s", value_name = "DURATION", value_parser = skiff_failover::suspicion::parse_timeout, help_heading = "Failover")]
     node_suspicion_timeout: std::time::Duration,
     /// Time without heartbeats after which a node and its pods stop being Ready, and the node is tainted as unreachable
     #[arg(long, default_value = "50s", value_name = "DURATION", value_parser = skiff_types::duration::parse_or_seconds, help_heading = "Failover")]
@@ -121,7 +121,7 @@ pub struct ServerArgs {
     /// Default failover for stateful pods on a lost node: wait for the node, or fence (run under a lease and move);
     /// cluster-wide
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
-    stateful_failover: skiff_types::fencing::Failover,
+    stateful_failover: skiff_failover::fencing::Failover,
     /// When to reboot the machines that have /run/reboot-required, unattended: days, start, length and time zone, as in
     /// "Sat,Sun 03:00 2h Europe/Berlin"; cluster-wide
     #[arg(long, default_value = "off", value_name = "WINDOW", value_parser = reboot_window, help_heading = "Server")]

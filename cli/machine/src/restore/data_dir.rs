@@ -16,7 +16,7 @@ use skiff_restore::data_dir::DataDirRestore;
 use skiff_restore::source::TemporaryDir;
 use skiff_restore::{coverage, unlisted};
 use skiff_server::backup::restored::{Marker, next_revision};
-use skiff_types::local_volumes::is_directory_name;
+use skiff_storage::local_volumes::is_directory_name;
 use std::path::{Path, PathBuf};
 
 /// Values of `skiff server` that the suggested command omits.

@@ -3,7 +3,7 @@
 use super::unpack::unpack;
 use anyhow::{Context as _, ensure};
 use skiff_backup::Volume;
-use skiff_folders::Folder;
+use skiff_compose_proto::folders::Folder;
 use skiff_pods::{LocalFolders, folder_has_data};
 use skiff_restore::data::Data;
 use skiff_restore::folder_names::{is_name, of, part_of_outer};

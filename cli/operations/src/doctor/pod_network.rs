@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{Node, NodeExt as _, ResourceExt as _};
 use skiff_client::{Api, Selector};
+use skiff_objects::node_labels::CONTROL_PLANE;
 use skiff_routes::addresses::Reach;
-use skiff_types::node_labels::CONTROL_PLANE;
 use skiff_types::plural::count;
 use std::time::Duration;
 

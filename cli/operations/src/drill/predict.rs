@@ -4,8 +4,8 @@ use crate::whatif::WhatIf;
 use anyhow::Context as _;
 use skiff_client::Api;
 use skiff_disruption::{Disruption, Fate, Obstacle, Question, cost};
-use skiff_types::fencing::LAPSED_MS;
-use skiff_types::suspicion;
+use skiff_failover::fencing::LAPSED_MS;
+use skiff_failover::suspicion;
 use skiff_view::{Key, Pod, View};
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use skiff_client::{Api, Selector};
 use skiff_identity::Token;
 use skiff_json::Value;
 use skiff_routes::members::{self, Liveness};
-use skiff_types::encryption::Order;
+use skiff_routing::encryption::Order;
 use skiff_types::meta;
 use std::net::{IpAddr, SocketAddr};
 

@@ -4,9 +4,9 @@ use super::plan::{Group, Plan, Planner, remarks};
 use crate::replicated::{self, Pool};
 use crate::volumes;
 use skiff_client::Api;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Amount, MovedVolume};
-use skiff_types::volume_restores::ReplicatedAction;
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Amount, MovedVolume};
+use skiff_storage::volume_restores::ReplicatedAction;
 use skiff_view::View;
 
 pub async fn to_replicated(api: &Api, view: &View, volume: MovedVolume, from: &str) -> anyhow::Result<Plan> {

@@ -7,8 +7,8 @@ use skiff_client::kinds::{
     ContainerStateTerminated, ContainerStatus, ContainerStatusExt as _, Pod, PodExt as _, ResourceExt as _,
 };
 use skiff_client::path::encode;
+use skiff_compose_proto::annotations;
 use skiff_oci::ImageName;
-use skiff_types::compose;
 
 /// As in Docker, a container that has run for this long has started successfully.
 const STABLE_TIME: SignedDuration = SignedDuration::from_secs(10);
@@ -152,16 +152,17 @@ impl Container {
 
     /// The exit code, if it will not restart.
     pub fn final_exit_code(&self) -> Option<i64> {
-        let policies = self.pod.annotation(compose::RESTART).unwrap_or_default();
+        let policies = self.pod.annotation(annotations::RESTART).unwrap_or_default();
         let code = self.exit_code()?;
         let is_final = self.pod.restart_policy() == Some("Never")
-            || compose::stays_exited(policies, &self.service, code, self.restarts());
+            || annotations::stays_exited(policies, &self.service, code, self.restarts());
         is_final.then_some(code)
     }
 
     pub fn state(&self) -> State {
         let is_true = |name: &str| self.pod.condition(name).is_some_and(|found| found.status == "True");
-        let is_lost = is_true(skiff_types::suspicion::SUSPECTED) || (is_true("ContainersReady") && !is_true("Ready"));
+        let is_lost =
+            is_true(skiff_failover::suspicion::SUSPECTED) || (is_true("ContainersReady") && !is_true("Ready"));
 
         match (self.waiting_reason(), self.exit_code()) {
             _ if self.pod.is_being_deleted() => State::Terminating,

@@ -15,10 +15,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_client::kinds::{Pod, decode};
 use skiff_compose::inert::Occasion;
 use skiff_compose::{Condition, Service};
+use skiff_compose_proto::annotations::IMAGE_IDS;
+use skiff_failover::listening::AWAIT_PORTS;
 use skiff_json::{Value, json};
 use skiff_operations::deploy::{DeployError, Journal, SETTLE_TIME};
-use skiff_types::compose::IMAGE_IDS;
-use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 use std::time::Duration;
 

@@ -20,9 +20,9 @@ use crate::project::survey::Survey;
 use crate::releases::{Cause, Fallback, Outcome, Releases, snapshot};
 use anyhow::{Context as _, bail};
 use skiff_compose::{Condition, Conversion, Service, copies};
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::Value;
 use skiff_operations::deploy::{DeployError, SETTLE_TIME};
-use skiff_types::compose::IMAGE_IDS;
 use std::time::Duration;
 
 pub use options::{Changes, DeployOptions};

@@ -15,9 +15,9 @@ use anyhow::{Context as _, anyhow, bail};
 use futures_util::{StreamExt as _, stream};
 use skiff_client::kinds::{Container, Pod, PodExt as _, PodSpecExt as _, ResourceExt as _};
 use skiff_compose::HELPER_LABEL;
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::{Value, json};
 use skiff_reconcile::moves::pull;
-use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ impl Deployment<'_> {
     fn is_pinned(&self, workload: &Workload) -> bool {
         let claims = self.survey.claims.iter().filter(|claim| workload.claim_names().any(|name| name == claim.name()));
         let mut classes = claims.filter_map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
-        workload.selected_node().is_some() || classes.any(|class| class == skiff_types::local_volumes::CLASS)
+        workload.selected_node().is_some() || classes.any(|class| class == skiff_storage::local_volumes::CLASS)
     }
 
     async fn run_trial(&self, trial: &Trial<'_>) -> anyhow::Result<()> {

@@ -13,10 +13,10 @@ use skiff_base::escape::Escape as _;
 use skiff_client::kinds::{Node, PodSpecExt as _, ResourceExt as _};
 use skiff_compose::pins::DIGEST;
 use skiff_compose::{Conversion, Image, Record};
+use skiff_compose_proto::annotations::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
 use skiff_console::progress::ProgressArgs;
 use skiff_json::{Value, json};
 use skiff_oci::ImageName;
-use skiff_types::compose::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
 use skiff_types::meta;
 use std::collections::{BTreeMap, BTreeSet};
 

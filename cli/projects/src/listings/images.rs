@@ -7,7 +7,8 @@ use crate::images::catalog::{ClusterImages, cluster_images};
 use serde::Serialize;
 use skiff_client::kinds::{Node, PodExt as _, ResourceExt as _};
 use skiff_compose::pins::without_digest;
-use skiff_types::compose::{IMAGE_IDS, value_of};
+use skiff_compose_proto::annotations::IMAGE_IDS;
+use skiff_types::meta::value_of;
 
 /// With Docker's keys.
 #[derive(Serialize)]

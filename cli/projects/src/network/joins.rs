@@ -10,9 +10,9 @@ use anyhow::Context as _;
 use skiff_client::kinds::{NetworkPolicy, ResourceExt as _};
 use skiff_client::{ResultExt as _, Selector};
 use skiff_compose::{NETWORK_LABEL, api_version, dns_label, hash};
+use skiff_compose_proto::annotations::JOINED_WITH;
 use skiff_json::{Value, json};
 use skiff_operations::failure::{self, During as _, if_permitted};
-use skiff_types::compose::JOINED_WITH;
 use std::collections::BTreeMap;
 
 /// On the objects of a join: the project that has joined. They lack the project label, so neither project's commands

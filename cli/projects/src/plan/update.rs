@@ -4,10 +4,10 @@ use crate::cluster::object::{CLAIM, Object as _};
 use crate::cluster::workload::Workload;
 use skiff_client::Error;
 use skiff_compose::{HASH_ANNOTATION, STOPPED};
+use skiff_compose_proto::annotations::{ALL_PORTS, KEEP_FILES};
+use skiff_failover::listening::AWAIT_PORTS;
 use skiff_json::Value;
 use skiff_operations::failure::Failure;
-use skiff_types::compose::{ALL_PORTS, KEEP_FILES};
-use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The parts of an object that `up` writes.

@@ -12,12 +12,12 @@ use skiff_client::kinds::{
 use skiff_client::{ResultExt as _, Selector};
 use skiff_compose::inert::Restraint;
 use skiff_compose::{Conversion, HOSTNAME, PARTS, Place, Settings, WORKLOADS, copies, lacks_purpose, template};
+use skiff_compose_proto::annotations::COMPOSE_NAMES;
+use skiff_compose_proto::ulimits::{APPLIES_ULIMITS, ULIMITS};
 use skiff_json::{Value, json};
 use skiff_operations::failure::{self, During as _};
 use skiff_types::cidr::Cidr;
-use skiff_types::compose::COMPOSE_NAMES;
 use skiff_types::meta;
-use skiff_types::ulimits::{APPLIES_ULIMITS, ULIMITS};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 

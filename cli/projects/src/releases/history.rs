@@ -4,7 +4,7 @@ use super::summary::{Services, describe_changes};
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use skiff_types::compose::Unfinished;
+use skiff_compose_proto::annotations::Unfinished;
 
 const RELEASES_MAX: usize = 10;
 const PROBATION: SignedDuration = SignedDuration::from_hours(1);

@@ -23,9 +23,9 @@ use skiff_client::kinds::{ConfigMap, Pod, ResourceExt as _};
 use skiff_compose::archive::{ArchiveError, pack};
 use skiff_compose::pins::{DIGEST, add_digests, without_digest};
 use skiff_compose::{PARTS, Record, WORKLOADS, version};
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::{Value, json};
 use skiff_operations::failure::{self, During as _, if_permitted};
-use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use summary::{Image, summarize};
 

@@ -8,16 +8,16 @@ use crate::containers;
 use skiff_client::kinds::{Pod, ResourceExt as _};
 use skiff_compose::pins::{add_digests, without_digest};
 use skiff_compose::{PARTS, STOPPED, api_version, copies};
+use skiff_compose_proto::annotations::IMAGE_IDS;
+use skiff_compose_proto::annotations::PREVIOUS_NODES;
+use skiff_failover::listening::AWAIT_PORTS;
 use skiff_json::{Value, json};
-use skiff_types::compose::IMAGE_IDS;
-use skiff_types::compose::PREVIOUS_NODES;
-use skiff_types::listening::AWAIT_PORTS;
 use skiff_types::meta;
 
 /// The annotations that the cluster or a later command adds.
 const STATE_ANNOTATIONS: [&str; 7] = [
-    skiff_types::compose::ARMED_AT,
-    skiff_types::kept_files::LEDGER,
+    skiff_compose_proto::annotations::ARMED_AT,
+    skiff_compose_proto::kept_files::LEDGER,
     STOPPED,
     AWAIT_PORTS,
     PREVIOUS_NODES,

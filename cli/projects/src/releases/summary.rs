@@ -6,9 +6,10 @@ use crate::cluster::workload::Workload;
 use serde::{Deserialize, Serialize};
 use skiff_compose::pins::without_digest;
 use skiff_compose::{HASH_ANNOTATION, addresses, copies, hash, variables_secret};
+use skiff_compose_proto::annotations::{IMAGE_IDS, KEEP_FILES};
 use skiff_json::{Value, json};
-use skiff_types::compose::{IMAGE_IDS, KEEP_FILES, value_of};
 use skiff_types::meta;
+use skiff_types::meta::value_of;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Services = BTreeMap<String, Service>;

@@ -34,8 +34,8 @@ mod tests {
     use super::*;
     use skiff_client::kinds::decode;
     use skiff_compose::STOPPED;
+    use skiff_compose_proto::annotations::RESTART;
     use skiff_json::json;
-    use skiff_types::compose::RESTART;
 
     fn container(letter: char) -> Container {
         let state = if letter == 'r' { json!({"running": {}}) } else { json!({"terminated": {"exitCode": 1}}) };

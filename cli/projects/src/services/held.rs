@@ -2,9 +2,9 @@
 
 use crate::cluster::objects::Objects;
 use skiff_client::kinds::{Pod, ResourceExt as _};
+use skiff_compose_proto::annotations::RESTART;
 use skiff_json::json;
 use skiff_operations::failure::if_found;
-use skiff_types::compose::RESTART;
 
 /// Nodes read it as `no`. The suffix tells it from the file's policy, so that any later command can remove it.
 const HOLD: &str = "=no:kill";
@@ -34,7 +34,7 @@ pub async fn release_leftovers(objects: &Objects, pod: &Pod) -> anyhow::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_types::compose::stays_exited;
+    use skiff_compose_proto::annotations::stays_exited;
 
     #[test]
     fn overlapping_holds_leave_the_files_policy() {

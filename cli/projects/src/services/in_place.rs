@@ -7,8 +7,8 @@ use crate::cluster::waiting::watch_until;
 use crate::containers::{self, Container};
 use anyhow::Context as _;
 use skiff_client::kinds::{Pod, PodExt as _, ResourceExt as _};
+use skiff_compose_proto::annotations::RESTART_REQUESTS;
 use skiff_json::json;
-use skiff_types::compose::RESTART_REQUESTS;
 use std::time::Duration;
 
 /// How long a node may take beyond the grace period. One of an earlier release ignores the request.

@@ -4,9 +4,9 @@ use crate::cluster::object::{Identity, Object as _};
 use crate::cluster::objects::Objects;
 use crate::cluster::workload::Workload;
 use skiff_client::kinds::{Pod, PodExt as _, ResourceExt as _};
+use skiff_compose_proto::annotations::PREVIOUS_NODES;
 use skiff_json::json;
 use skiff_operations::failure::if_found;
-use skiff_types::compose::PREVIOUS_NODES;
 use std::collections::BTreeSet;
 
 async fn annotate(objects: &Objects, name: &str, nodes: Option<String>) -> anyhow::Result<()> {

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use skiff_client::Selector;
 use skiff_client::kinds::ResourceExt as _;
 use skiff_compose::PART_OF_LABEL;
+use skiff_compose_proto::annotations::ARMED_AT;
 use skiff_json::json;
-use skiff_types::compose::ARMED_AT;
 use skiff_types::meta;
 
 /// Call it before the change. Otherwise the CronJob would count its last matching time as missed, and run at once.

@@ -4,7 +4,7 @@ use crate::cluster::objects::Objects;
 use skiff_client::ResultExt as _;
 use skiff_client::kinds::{PersistentVolumeClaim, PodExt as _, PodSpecExt as _, ResourceExt as _, StorageClass};
 use skiff_health::text::names;
-use skiff_types::{local_volumes, replicated};
+use skiff_storage::{local_volumes, replicated};
 use skiff_view::claims::class_of;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,9 +9,9 @@ use skiff_client::kinds::PersistentVolume;
 use skiff_client::{Api, Patch};
 use skiff_json::{Value, json};
 use skiff_operations::volumes::{awaited_volume, make_replicated};
+use skiff_storage::volume_classes::FORMER_CLASS;
+use skiff_storage::volume_moves::RESTORING;
 use skiff_types::meta;
-use skiff_types::volume_classes::FORMER_CLASS;
-use skiff_types::volume_moves::RESTORING;
 use skiff_view::{Key, View};
 
 pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Result<()> {

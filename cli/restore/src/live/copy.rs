@@ -10,7 +10,7 @@ use skiff_client::Api;
 use skiff_client::kinds::ConfigMap;
 use skiff_compose::inert::{self, Lineage, Note, Occasion, Restraint};
 use skiff_compose::{PROJECT_LABEL, Record};
-use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
+use skiff_compose_proto::folders::{Folder, USED_FOLDERS, USED_PATHS};
 use skiff_projects::lineage;
 use skiff_types::meta;
 use skiff_view::Key;
@@ -165,7 +165,7 @@ impl NamespaceCopy {
             }
             inert::rename_project(object, project, name);
         }
-        for key in [USED_FOLDERS, USED_PATHS, skiff_types::kept_files::LEDGER] {
+        for key in [USED_FOLDERS, USED_PATHS, skiff_compose_proto::kept_files::LEDGER] {
             meta::remove_annotation(object, key);
         }
 

@@ -9,11 +9,11 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_backup::{Backup, Volume};
 use skiff_json::Value;
 use skiff_operations::replicated::Pool;
-use skiff_types::local_volumes::LocalVolume;
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Amount, Move, MovedVolume, is_restoring};
+use skiff_storage::volume_restores::RestoreStatus;
 use skiff_types::meta;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Amount, Move, MovedVolume, is_restoring};
-use skiff_types::volume_restores::RestoreStatus;
 use skiff_view::claims::claim_of;
 use skiff_view::{Key, View};
 
@@ -263,7 +263,7 @@ mod tests {
     use skiff_operations::volumes::awaited_volume;
     use skiff_operations::whatif::WhatIf;
     use skiff_storage::status::{Health, Status};
-    use skiff_types::volume_classes::image_spec;
+    use skiff_storage::volume_classes::image_spec;
     use skiff_view::Resource;
 
     /// The nodes a and b, and the volume `v` of the claim shop/data on a. Each word changes that.

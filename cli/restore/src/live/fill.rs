@@ -10,10 +10,10 @@ use skiff_client::{Api, Patch, ResultExt as _, Selector};
 use skiff_json::json;
 use skiff_operations::replicated::{Pool, call};
 use skiff_operations::whatif::WhatIf;
+use skiff_storage::replicated::image_of;
+use skiff_storage::volume_moves::{Move, RESTORING, is_restoring};
+use skiff_storage::volume_restores::ReplicatedAction;
 use skiff_types::meta;
-use skiff_types::replicated::image_of;
-use skiff_types::volume_moves::{Move, RESTORING, is_restoring};
-use skiff_types::volume_restores::ReplicatedAction;
 use skiff_view::View;
 
 /// The values of the annotation: the volume still has its former data, or it has not.

@@ -11,13 +11,13 @@ use anyhow::{Context as _, ensure};
 use skiff_backup::{Backup, Volume, VolumeCopy};
 use skiff_client::kinds::Pod;
 use skiff_client::{Api, Selector};
-use skiff_folders::{Action, Folder, Request, Response};
+use skiff_compose_proto::folders::{Action, Folder, Request, Response};
 use skiff_json::json;
 use skiff_operations::admin;
 use skiff_operations::polling::Poller;
 use skiff_operations::whatif::WhatIf;
 use skiff_routes::volumes::FOLDER;
-use skiff_types::volume_moves::MovedVolume;
+use skiff_storage::volume_moves::MovedVolume;
 use skiff_view::{Key, View};
 use std::time::Duration;
 
@@ -243,7 +243,9 @@ async fn restart_readers(api: &Api, folder: &Folder) -> anyhow::Result<()> {
 fn only_reads(pod: &Pod, folder: &Folder) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mut mounted = volumes.filter_map(|volume| volume.host_path.as_ref());
-    let writes = skiff_folders::written_by(pod).iter().any(|mount| skiff_folders::overlaps(&mount.path, &folder.path));
+    let writes = skiff_compose_proto::folders::written_by(pod)
+        .iter()
+        .any(|mount| skiff_compose_proto::folders::overlaps(&mount.path, &folder.path));
     !writes && mounted.any(|source| std::path::Path::new(&source.path).starts_with(&folder.path))
 }
 
@@ -266,7 +268,7 @@ impl std::fmt::Display for FolderPlan<'_> {
         let copy = self.copy;
         let torn = if copy.copy == VolumeCopy::WhileInUse { ", from a copy that is not consistent" } else { "" };
         match self.step {
-            Step::Keep if self.folder.path.starts_with(skiff_folders::COPIES) => {
+            Step::Keep if self.folder.path.starts_with(skiff_compose_proto::folders::COPIES) => {
                 write!(f, "keep the folder {copy}; for other data, delete the copy's namespace and restore it again")
             }
             Step::Keep => write!(f, "keep the folder {copy}; --volume replaces a folder's data"),

@@ -41,7 +41,7 @@ pub struct LiveArgs {
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// Restore replicated volumes into this class, as is needed when their storage is lost
-    #[arg(long, value_parser = [skiff_types::local_volumes::CLASS])]
+    #[arg(long, value_parser = [skiff_storage::local_volumes::CLASS])]
     class: Option<String>,
     /// Show what would be restored, and change nothing
     #[arg(long)]

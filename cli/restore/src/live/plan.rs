@@ -12,9 +12,9 @@ use skiff_client::kinds::Namespace;
 use skiff_console::units::binary_bytes;
 use skiff_json::Value;
 use skiff_operations::replicated::{self, Pool};
+use skiff_storage::volume_moves::Amount;
+use skiff_storage::volume_restores::{Action, ReplicatedAction};
 use skiff_types::meta;
-use skiff_types::volume_moves::Amount;
-use skiff_types::volume_restores::{Action, ReplicatedAction};
 use skiff_view::View;
 use std::collections::BTreeMap;
 

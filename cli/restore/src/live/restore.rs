@@ -6,7 +6,7 @@ use skiff_backup::{Backup, Volume};
 use skiff_client::{Api, Error, kinds};
 use skiff_console::units::binary_bytes;
 use skiff_json::{Value, json};
-use skiff_types::volume_moves::{Amount, MovedVolume};
+use skiff_storage::volume_moves::{Amount, MovedVolume};
 use skiff_view::{Key, Pod, View};
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,8 @@ use skiff_api::kinds;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_objects::ingress;
-use skiff_types::{local_volumes, meta};
+use skiff_storage::local_volumes;
+use skiff_types::meta;
 
 struct Class {
     object: Value,

@@ -4,11 +4,12 @@ use crate::support::Cluster;
 use crate::support::request::{TestRequest, as_admin};
 use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, PatchType, UserInfo};
+use skiff_compose_proto::annotations::HOST_NETWORK;
+use skiff_failover::original;
 use skiff_json::{Value, json};
 use skiff_objects::keys::{Writer, declarations};
-use skiff_types::compose::HOST_NETWORK;
-use skiff_types::state_annotations::FORMER_CLAIM_CLASS;
-use skiff_types::{meta, original};
+use skiff_objects::state_annotations::FORMER_CLAIM_CLASS;
+use skiff_types::meta;
 use std::sync::Arc;
 
 fn kind(group: &str, name: &str) -> Arc<Kind> {

@@ -4,8 +4,8 @@ use crate::support::Cluster;
 use skiff_api::kinds;
 use skiff_apiserver::UserInfo;
 use skiff_json::{Value, json};
+use skiff_objects::state_annotations::SCALE_HISTORY;
 use skiff_types::meta;
-use skiff_types::state_annotations::SCALE_HISTORY;
 
 #[tokio::test]
 async fn a_tenant_cannot_write_state_under_either_key() -> anyhow::Result<()> {

@@ -29,7 +29,7 @@ use ingresses::{Ingresses, Readers};
 use policies::{ForNode, POLICIES, Policies};
 use skiff_objects::reads::PodReferences;
 use skiff_proto::object_updates::Encoded;
-use skiff_types::local_volumes::{LocalVolume, should_reclaim};
+use skiff_storage::local_volumes::{LocalVolume, should_reclaim};
 use skiff_view::claims::claim_of;
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::collections::{BTreeSet, HashMap};

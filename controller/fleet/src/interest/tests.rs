@@ -277,7 +277,7 @@ fn volumes_go_only_to_affected_nodes() {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     world.change("pods", "a", "p", json!({"spec": {"nodeName": "n1", "containers": [], "volumes": volumes}}));
 
-    let mut spec = skiff_types::local_volumes::location_spec("v", "n2", "n2");
+    let mut spec = skiff_storage::local_volumes::location_spec("v", "n2", "n2");
     spec["claimRef"] = json!({"namespace": "a", "name": "c", "uid": "c"});
     spec["persistentVolumeReclaimPolicy"] = "Delete".into();
     let mut volume = json!({"spec": spec, "status": {"phase": "Bound"}});
@@ -293,7 +293,7 @@ fn volumes_go_only_to_affected_nodes() {
     world.change(CLAIMS, "a", "c", Value::Null);
 
     volume["metadata"] =
-        json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [skiff_types::local_volumes::FINALIZER]});
+        json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [skiff_storage::local_volumes::FINALIZER]});
     assert_eq!(world.change(VOLUMES, "", "v", volume.clone()), nodes(&[]), "the volume is still bound");
     volume["status"]["phase"] = "Released".into();
     assert_eq!(world.change(VOLUMES, "", "v", volume), nodes(&["n2"]));

@@ -1,7 +1,7 @@
 //! Tests that a deploy is a problem only once its command is gone.
 
 use super::*;
-use skiff_types::compose::Unfinished;
+use skiff_compose_proto::annotations::Unfinished;
 
 const UNFINISHED: [&str; 1] = ["Warning DeployUnfinished Project shop/blog"];
 

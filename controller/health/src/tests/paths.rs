@@ -1,10 +1,10 @@
 //! Who is blamed for broken paths, with which advice, and who gets no new pods.
 
 use super::{World, conditions};
+use skiff_failover::cut_off::PODS_UNREACHABLE;
 use skiff_health::placement::Placement;
 use skiff_health::{Kind, Report};
 use skiff_json::json;
-use skiff_types::cut_off::PODS_UNREACHABLE;
 use std::net::IpAddr;
 
 impl World {

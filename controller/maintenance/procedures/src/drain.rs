@@ -6,9 +6,9 @@ use crate::volumes::{self, Transfer};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Cost, Disruption, Drain, Fate, Interruption, Limits, Note, Promises, Question, Step, cost};
+use skiff_failover::pod_moves::is_cordoned;
 use skiff_routes::operations::{DrainRequest, Line, State};
-use skiff_types::pod_moves::is_cordoned;
-use skiff_types::volume_moves::Move;
+use skiff_storage::volume_moves::Move;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 

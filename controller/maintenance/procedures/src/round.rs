@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 use skiff_disruption::Step;
+use skiff_failover::pod_moves;
 use skiff_json::Value;
 use skiff_routes::operations::{Line, Target, VolumeMove};
 use skiff_routes::upgrade::{Action, MachineStatus};
-use skiff_types::pod_moves;
 use skiff_view::{Key, Pod, View};
 use std::sync::Arc;
 

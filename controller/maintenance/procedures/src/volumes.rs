@@ -5,8 +5,8 @@ use crate::round::{Effect, Round, has_lasted, join};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_routes::operations::{Line, State, VolumeMove};
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::volume_moves::{Move, MovedVolume, Phase};
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::volume_moves::{Move, MovedVolume, Phase};
 use skiff_view::claims::volume_name;
 use skiff_view::{Key, Pod, View};
 

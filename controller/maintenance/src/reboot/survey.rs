@@ -4,10 +4,10 @@ use crate::exclusion::{self, Activity};
 use crate::observations::World;
 use k8s_openapi::api::core::v1::Node;
 use skiff_base::quorum::{self, Absence, Quorum};
+use skiff_failover::pod_moves::is_cordoned;
+use skiff_failover::suspicion;
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 use skiff_reconcile::is_node_ready;
-use skiff_types::pod_moves::is_cordoned;
-use skiff_types::suspicion;
 use skiff_view::{Key, View};
 use std::collections::BTreeMap;
 

@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use skiff_api::kinds;
 use skiff_api::patch::merge_patch;
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_json::{Value, json};
 use skiff_objects::api_version::split_api_version;
 use skiff_reconcile::Action;
 use skiff_types::meta::{self, format_time};
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
 //! Generated applications, and their objects.
 
 use crate::api::{Api, NAMESPACE};
+use skiff_compose_proto::annotations::KEEP_FILES;
 use skiff_json::{Value, json};
+use skiff_storage::local_volumes::location_spec;
 use skiff_test_support::Random;
-use skiff_types::compose::KEEP_FILES;
-use skiff_types::local_volumes::location_spec;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {

@@ -2,11 +2,11 @@
 
 use crate::api::{Api, NAMESPACE, core, time};
 use crate::apps::{App, Data, Fault, Kind};
+use skiff_compose_proto::kept_files::WRITES_DATA;
+use skiff_failover::listening::LISTENING;
+use skiff_failover::pod_moves::AWAITS_MACHINE;
 use skiff_json::{Value, json};
-use skiff_types::kept_files::WRITES_DATA;
-use skiff_types::listening::LISTENING;
 use skiff_types::meta::format_time;
-use skiff_types::pod_moves::AWAITS_MACHINE;
 use skiff_view::{Key, Pod};
 use std::collections::{BTreeMap, BTreeSet};
 

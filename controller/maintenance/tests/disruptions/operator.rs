@@ -4,8 +4,8 @@ use skiff_maintenance::{Record, Refusal, Requester, World, submit, submit_reboot
 use skiff_routes::MachineKind;
 use skiff_routes::operations::{DrainRequest, Line, Request, Start, Target, UpgradeRequest, VolumeMove};
 use skiff_routes::reboot::{self, Selection};
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_test_support::Random;
-use skiff_types::local_volumes::LocalVolume;
 use skiff_view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -12,8 +12,8 @@ use skiff_maintenance::{Agent, Effect, Failure, Observations, Record, Requester,
 use skiff_routes::operations::{self, Request, Start, VolumeMove};
 use skiff_routes::reboot::{Selection, Step};
 use skiff_routes::upgrade::{Action, MachineStatus};
+use skiff_storage::local_volumes::location_spec;
 use skiff_test_support::Random;
-use skiff_types::local_volumes::location_spec;
 use skiff_view::Key;
 use std::collections::{BTreeMap, BTreeSet};
 

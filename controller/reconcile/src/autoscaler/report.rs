@@ -9,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use skiff_objects::selector::LabelSelector;
-use skiff_types::state_annotations::SCALE_HISTORY;
+use skiff_objects::state_annotations::SCALE_HISTORY;
 use skiff_view::{Key, Resource};
 
 pub(super) fn resource() -> Resource {

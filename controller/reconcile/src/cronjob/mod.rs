@@ -16,10 +16,10 @@ use history::{SCHEDULED, jobs};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus};
+use skiff_compose_proto::annotations::{ARMED_AT, CONCURRENCY};
 use skiff_json::{Value, json};
 use skiff_objects::cron::Schedule;
 use skiff_types::bug;
-use skiff_types::compose::{ARMED_AT, CONCURRENCY};
 use skiff_types::meta::{format_time, parse_time};
 use skiff_view::{Change, Key, View};
 

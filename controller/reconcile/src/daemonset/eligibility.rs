@@ -4,8 +4,8 @@
 use super::pod::tolerations;
 use k8s_openapi::api::core::v1::{Node, PodTemplateSpec, Taint, Toleration};
 use skiff_objects::requirement::NodeTerm;
+use skiff_objects::taints::tolerates;
 use skiff_types::bug;
-use skiff_types::taints::tolerates;
 use skiff_view::{Labels, Pod};
 
 /// Whether a node should run the DaemonSet's pod.

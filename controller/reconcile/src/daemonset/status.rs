@@ -6,7 +6,7 @@ use crate::action::{Action, Context, Plan, value};
 use crate::replica_failure::FAILURE;
 use crate::{pods, stalled};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
-use skiff_types::rollback::Rollback;
+use skiff_objects::rollback::Rollback;
 
 /// After a rollback, no node counts as updated, so no client sees a success.
 pub fn status(context: &Context<'_>, state: &DaemonState<'_>, rollback: Option<&Rollback>, plan: &mut Plan) {

@@ -1,8 +1,8 @@
 //! Records on a workload why Skiff changed its pod template.
 
 use skiff_json::Value;
+pub use skiff_objects::state_annotations::ROLLOUT_CAUSE as ANNOTATION;
 use skiff_types::meta;
-pub use skiff_types::state_annotations::ROLLOUT_CAUSE as ANNOTATION;
 
 /// The start of the text of a rollback.
 pub const ROLLED_BACK: &str = "rolled back";

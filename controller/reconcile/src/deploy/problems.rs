@@ -1,10 +1,11 @@
 //! Finds the states in which a rollout cannot finish, each with the time that it gets to resolve itself.
 
 use super::rollout::{Rollout, awaited_ports, condition, final_exit_code, is_true, statuses};
+use skiff_compose_proto::annotations;
+use skiff_failover::listening::{AWAIT_PORTS, LISTENING};
 use skiff_json::Value;
 use skiff_objects::messages;
-use skiff_types::listening::{AWAIT_PORTS, LISTENING};
-use skiff_types::{compose, meta};
+use skiff_types::meta;
 
 /// Pod annotation with `CONTAINER=SECONDS` pairs: how long a container may run without being ready.
 const READY_WITHIN: &str = "skiff.dev/ready-within";
@@ -71,7 +72,7 @@ fn exit_problem(state: &'static str, exit: &Value, patience_seconds: u64) -> Pro
 fn container_problem(pod: &Value, status: &Value, is_job: bool) -> Option<Problem> {
     let state = &status["state"];
     if !state["running"].is_null() {
-        let limit = compose::value_of(meta::annotation(pod, READY_WITHIN)?, meta::str_at(status, &["name"]))?;
+        let limit = meta::value_of(meta::annotation(pod, READY_WITHIN)?, meta::str_at(status, &["name"]))?;
         let unhealthy = problem(UNHEALTHY, &Value::Null, limit.parse().ok()?);
         return (status["ready"] != true && !is_job).then_some(unhealthy);
     }

@@ -5,8 +5,8 @@
 use super::cause;
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
+use skiff_objects::state_annotations::{CONFIG_HASHES, ROLLBACK};
 use skiff_types::meta;
-use skiff_types::state_annotations::{CONFIG_HASHES, ROLLBACK};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The annotation with which a workload opts in.

@@ -11,10 +11,10 @@ use super::{Problem, cause, ownership, reload};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_json::{Value, json};
+pub use skiff_objects::rollback::ON_FAILURE as ANNOTATION;
+use skiff_objects::rollback::Rollback;
+use skiff_objects::state_annotations::{ACCEPTED_REVISION, FAILED_REVISION, ROLLBACK};
 use skiff_types::meta;
-pub use skiff_types::rollback::ON_FAILURE as ANNOTATION;
-use skiff_types::rollback::Rollback;
-use skiff_types::state_annotations::{ACCEPTED_REVISION, FAILED_REVISION, ROLLBACK};
 
 pub const FIELD_MANAGER: &str = "skiff-rollback";
 /// The field manager of `skiff apply`.

@@ -1,11 +1,12 @@
 //! Finds the pods of a workload's current template, and decides whether its rollout is finished.
 
 use crate::stalled::STALLED;
+use skiff_compose_proto::annotations;
+use skiff_failover::listening::{EXPECTED_PORTS, LISTENING, PortSet};
 use skiff_json::Value;
+use skiff_objects::rollback::Rollback;
 use skiff_objects::selector::LabelSelector;
-use skiff_types::listening::{EXPECTED_PORTS, LISTENING, PortSet};
-use skiff_types::rollback::Rollback;
-use skiff_types::{compose, meta};
+use skiff_types::meta;
 
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
 const REVISION_HASH: &str = "controller-revision-hash";
@@ -63,9 +64,9 @@ pub(super) fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
 /// The exit code of a container that its Compose restart policy leaves exited.
 pub(super) fn final_exit_code(pod: &Value, status: &Value) -> Option<i64> {
     let code = status["state"]["terminated"]["exitCode"].as_i64()?;
-    let policies = meta::annotation(pod, compose::RESTART)?;
+    let policies = meta::annotation(pod, annotations::RESTART)?;
     let restarts = status["restartCount"].as_u64().unwrap_or(0);
-    compose::stays_exited(policies, meta::str_at(status, &["name"]), code, restarts).then_some(code)
+    annotations::stays_exited(policies, meta::str_at(status, &["name"]), code, restarts).then_some(code)
 }
 
 fn has_exited_cleanly(pod: &Value) -> bool {

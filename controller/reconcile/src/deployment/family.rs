@@ -3,7 +3,7 @@
 use crate::action::{Action, EventNote};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_types::rollback::Rollback;
+use skiff_objects::rollback::Rollback;
 use skiff_view::{Key, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ pub(crate) use family::{DeploymentState, event, replicas};
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 pub(crate) use replica_sets::scale_to;
-use skiff_types::rollback::Rollback;
+use skiff_objects::rollback::Rollback;
 use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;

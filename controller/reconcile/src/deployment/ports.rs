@@ -8,8 +8,8 @@ use super::family::{DeploymentState, annotation, replicas, revision};
 use crate::action::{Action, value};
 use crate::{replicaset, serving};
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use skiff_types::compose::SERVICE_LABEL;
-use skiff_types::listening::{AWAIT_PORTS, EXPECTED_PORTS, PortSet};
+use skiff_compose_proto::annotations::SERVICE_LABEL;
+use skiff_failover::listening::{AWAIT_PORTS, EXPECTED_PORTS, PortSet};
 use skiff_view::{Pod, View};
 
 /// The write that must precede the next step of the rollout, if any.

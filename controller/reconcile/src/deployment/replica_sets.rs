@@ -11,7 +11,7 @@ use crate::revisions::template_hash;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_types::listening::EXPECTED_PORTS;
+use skiff_failover::listening::EXPECTED_PORTS;
 use skiff_view::Key;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,8 +13,8 @@ use crate::action::Context;
 use crate::{nodes, pods, serving};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
+use skiff_compose_proto::annotations::FALL_BACK_TO_UNREADY;
 use skiff_types::bug;
-use skiff_types::compose::FALL_BACK_TO_UNREADY;
 use skiff_view::{Key, Lease, Pod, Trouble};
 use std::sync::Arc;
 

@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, PodTemplateSpec, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_failover::pod_moves::is_cordoned;
 use skiff_routing::outage::{LOST, REPLACING_SINCE};
-use skiff_types::pod_moves::is_cordoned;
 use skiff_view::{Key, Pod, Trouble, View};
 
 const OUTAGE_MAX: SignedDuration = SignedDuration::from_mins(2);

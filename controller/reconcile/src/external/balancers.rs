@@ -11,7 +11,7 @@ use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, PortStatus, Service};
 use skiff_objects::ingress;
-use skiff_types::ports::PORT_TAKEN;
+use skiff_routing::ports::PORT_TAKEN;
 use skiff_view::{Change, Key, Resource, View};
 use std::sync::Arc;
 

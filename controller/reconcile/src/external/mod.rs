@@ -37,7 +37,7 @@ mod unserved;
 use crate::action::Context;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
 use skiff_objects::ingress;
-use skiff_types::node_labels::CONTROL_PLANE;
+use skiff_objects::node_labels::CONTROL_PLANE;
 use skiff_view::{Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ fn serving_nodes<'c>(context: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
     let open = context.view.nodes.iter().filter(|(key, node)| {
         node.metadata.deletion_timestamp.is_none()
             && is_live(&key.name)
-            && !skiff_types::suspicion::is_suspected(node)
+            && !skiff_failover::suspicion::is_suspected(node)
             && is_true(node, "Ready")
             && ingress::is_open(node)
     });

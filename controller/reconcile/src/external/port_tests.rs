@@ -11,9 +11,9 @@ use crate::testing::{World, merge, object};
 use skiff_json::{Value, json};
 use skiff_routing::Part;
 use skiff_routing::ownership::SHARE_WITH;
+use skiff_routing::ports::SPLITS_PORTS;
 use skiff_test_support::Random;
 use skiff_types::meta::list_at;
-use skiff_types::ports::SPLITS_PORTS;
 use skiff_view::Key;
 use std::collections::BTreeMap;
 

@@ -157,7 +157,7 @@ fn url(is_secure: bool, host: &str, port: Option<u16>) -> String {
 }
 
 fn any_node_address(view: &View) -> String {
-    let present = view.nodes.values().filter(|node| !skiff_types::suspicion::is_silent(node));
+    let present = view.nodes.values().filter(|node| !skiff_failover::suspicion::is_silent(node));
     present.chain(view.nodes.values()).flat_map(|node| addresses(node)).next().unwrap_or_default()
 }
 

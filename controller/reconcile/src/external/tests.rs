@@ -471,7 +471,7 @@ fn external_ip_of_a_foreign_load_balancer_gets_an_event() {
 
 #[test]
 fn the_virtual_ip_comes_first_while_a_servers_node_serves() {
-    let server = json!({"metadata": {"labels": {skiff_types::node_labels::CONTROL_PLANE: ""}}});
+    let server = json!({"metadata": {"labels": {skiff_objects::node_labels::CONTROL_PLANE: ""}}});
     for (what, rest, expected) in [
         ("a server's node", server, &["192.0.2.200", "192.0.2.1"][..]),
         ("servers without agents", json!({}), &["192.0.2.1"]),

@@ -9,7 +9,7 @@ use crate::clock::after;
 use crate::{Controller, Reads, parent, pods, serving};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::pod_moves::{Cause, Move, Stage, awaits_reboot, is_shutting_down};
+use skiff_failover::pod_moves::{Cause, Move, Stage, awaits_reboot, is_shutting_down};
 use skiff_view::{Change, Key, Pod, View};
 
 /// How long a pod waits for its turn.

@@ -4,9 +4,9 @@ use super::files::{Files, files};
 use crate::failover::{Policy, Wait, could_move_to, policy};
 use crate::{nodes, pods};
 use k8s_openapi::api::core::v1::{Node, PodTemplateSpec, Taint};
-use skiff_types::fencing::{Failover, only_node};
-use skiff_types::pod_moves::is_cordoned;
-use skiff_types::suspicion;
+use skiff_failover::fencing::{Failover, only_node};
+use skiff_failover::pod_moves::is_cordoned;
+use skiff_failover::suspicion;
 use skiff_view::{Key, Owner, Pod, View};
 use std::collections::BTreeSet;
 

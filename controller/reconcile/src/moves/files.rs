@@ -1,8 +1,8 @@
 //! Whether the files that a Compose service keeps outside volumes follow its pod, and how far their copy is.
 
 use k8s_openapi::api::core::v1::Service;
-use skiff_types::kept_files::{Layer, Ledger, State, key_of};
-use skiff_types::pod_moves::Stage;
+use skiff_compose_proto::kept_files::{Layer, Ledger, State, key_of};
+use skiff_failover::pod_moves::Stage;
 use skiff_view::{Pod, View};
 use std::sync::Arc;
 

@@ -8,9 +8,9 @@ use super::{files, request};
 use crate::nodes::may_return;
 use crate::pods::is_active;
 use jiff::Timestamp;
-use skiff_types::kept_files::{Layer, Ledger, State};
-use skiff_types::pod_moves::{Cause, is_shutting_down};
-use skiff_types::suspicion::is_silent;
+use skiff_compose_proto::kept_files::{Layer, Ledger, State};
+use skiff_failover::pod_moves::{Cause, is_shutting_down};
+use skiff_failover::suspicion::is_silent;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -341,11 +341,11 @@ impl<'a> Planner<'a> {
 mod tests {
     use super::*;
     use crate::testing::{World, now, object};
+    use skiff_compose_proto::annotations::KEEP_FILES;
+    use skiff_compose_proto::kept_files::WRITES_DATA;
+    use skiff_failover::fencing::SPARE_FOR;
+    use skiff_failover::suspicion::SUSPECTED;
     use skiff_json::json;
-    use skiff_types::compose::KEEP_FILES;
-    use skiff_types::fencing::SPARE_FOR;
-    use skiff_types::kept_files::WRITES_DATA;
-    use skiff_types::suspicion::SUSPECTED;
 
     /// A pod's name, its node, and whether it has started with data. `spare` is that of `old`.
     type Row = (&'static str, &'static str, Option<bool>);

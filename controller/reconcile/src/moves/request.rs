@@ -3,8 +3,8 @@
 use crate::action::Action;
 use crate::pods;
 use jiff::{SignedDuration, Timestamp};
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage, is_cordoned, is_shutting_down};
 use skiff_json::json;
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage, is_cordoned, is_shutting_down};
 use skiff_view::{Key, Pod, Trouble, View};
 
 /// Requeue interval during a move, most of whose limits are times.

@@ -7,10 +7,10 @@ use crate::quota::Quota;
 use crate::replicaset::ReplicaSets;
 use crate::testing::{World, merge, now, object, owned_by};
 use jiff::{SignedDuration, Timestamp};
+use skiff_failover::fencing::{FAILOVER, SPARE_FOR};
+use skiff_failover::pod_moves::{Cause, MOVE, Move, SHUTTING_DOWN, Stage};
 use skiff_json::{Value, json};
-use skiff_types::fencing::{FAILOVER, SPARE_FOR};
 use skiff_types::meta::format_time;
-use skiff_types::pod_moves::{Cause, MOVE, Move, SHUTTING_DOWN, Stage};
 
 fn ago(seconds: i64) -> Timestamp {
     now() - SignedDuration::from_secs(seconds)

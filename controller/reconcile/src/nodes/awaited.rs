@@ -6,8 +6,8 @@ use crate::action::Context;
 use crate::failover::needs_host_data;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::pod_moves::is_shutting_down;
-use skiff_types::suspicion;
+use skiff_failover::pod_moves::is_shutting_down;
+use skiff_failover::suspicion;
 use skiff_view::{Key, Pod};
 
 /// The longest boot. Only a pod with host data waits longer: until the Node is deleted or out of service.
@@ -37,9 +37,9 @@ pub(crate) fn waits_for_boot(context: &Context<'_>, pod: &Pod) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{World, now, object, owned_by};
+    use skiff_compose_proto::kept_files::WRITES_DATA;
+    use skiff_failover::pod_moves::SHUTTING_DOWN;
     use skiff_json::json;
-    use skiff_types::kept_files::WRITES_DATA;
-    use skiff_types::pod_moves::SHUTTING_DOWN;
 
     #[test]
     fn only_host_data_waits_without_a_limit() {

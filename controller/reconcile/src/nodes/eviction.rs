@@ -14,8 +14,8 @@ use crate::{parent, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use skiff_failover::fencing::UNREACHABLE;
 use skiff_types::bug;
-use skiff_types::fencing::UNREACHABLE;
 use skiff_view::Pod;
 
 /// How long a pod without a toleration stays on a lost node. It matches the default that admission adds.

@@ -8,8 +8,8 @@ use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, policy};
 use crate::{parent, pods};
 use k8s_openapi::api::core::v1::Node;
+use skiff_storage::replicated::DRIVER;
 use skiff_types::meta::str_at;
-use skiff_types::replicated::DRIVER;
 use skiff_view::claims::{claim_of, is_excluded_from_storage};
 use skiff_view::{Document, Key, Lease, Pod, View};
 
@@ -67,8 +67,8 @@ mod tests {
     use super::super::{Nodes, TTL};
     use super::*;
     use crate::testing::{World, merge, object, owned_by};
+    use skiff_failover::fencing::{FAILOVER, LEASE, LEASED};
     use skiff_json::{Value, json};
-    use skiff_types::fencing::{FAILOVER, LEASE, LEASED};
     use skiff_view::claims::STORAGE_EXCLUDED;
 
     /// Whether the database on node `n` is deleted, and whether that node is being fenced.

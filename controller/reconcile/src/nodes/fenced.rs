@@ -6,8 +6,8 @@ use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, Wait, policy};
 use crate::pods;
 use k8s_openapi::api::core::v1::Node;
+use skiff_failover::fencing::{FENCES, annotation, is_lease_revoked, is_lease_withheld};
 use skiff_types::bug;
-use skiff_types::fencing::{FENCES, annotation, is_lease_revoked, is_lease_withheld};
 use skiff_view::claims::is_excluded_from_storage;
 use skiff_view::{Key, Lease, Pod};
 
@@ -83,8 +83,8 @@ mod tests {
     use super::super::{Nodes, TTL, UNREACHABLE};
     use super::*;
     use crate::testing::{World, merge, object, owned_by};
+    use skiff_failover::fencing::{FAILOVER, LEASE, LEASE_WITHHELD, LEASED, REVOKED};
     use skiff_json::{Value, json};
-    use skiff_types::fencing::{FAILOVER, LEASE, LEASE_WITHHELD, LEASED, REVOKED};
 
     #[test]
     fn a_pod_moves_only_after_a_confirmed_lease_has_expired() {
@@ -137,7 +137,7 @@ mod tests {
             let nodes = ["n", "x", "y"].map(|name| object("v1", "Node", name, node.clone()));
             let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
             let volume = json!({"spec": {"claimRef": {"namespace": "d", "name": "data"},
-                "csi": {"driver": skiff_types::replicated::DRIVER, "volumeHandle": "pv"}}});
+                "csi": {"driver": skiff_storage::replicated::DRIVER, "volumeHandle": "pv"}}});
             let volume = object("v1", "PersistentVolume", "pv", volume);
 
             let pod = json!({

@@ -1,11 +1,11 @@
 //! The fencing controller: requests a lease that enforces at-most-once execution for each pod whose failover policy is
-//! `fence`, and withdraws it when the policy changes (`skiff_types::fencing`).
+//! `fence`, and withdraws it when the policy changes (`skiff_failover::fencing`).
 
 use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, namespace_annotation, policy};
 use crate::{Controller, Reads, pods};
+use skiff_failover::fencing::{FAILOVER, Failover, LEASE, SPARE};
 use skiff_json::json;
-use skiff_types::fencing::{FAILOVER, Failover, LEASE, SPARE};
 use skiff_view::{Change, Key, Lease, Pod, View};
 
 pub(crate) struct Leases;

@@ -17,8 +17,8 @@ use crate::action::{Action, Context, Plan, time, value};
 use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
-use skiff_types::cut_off::PODS_UNREACHABLE;
-use skiff_types::fencing::UNREACHABLE;
+use skiff_failover::cut_off::PODS_UNREACHABLE;
+use skiff_failover::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, View};
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Publishes a node's silence in Skiff's own condition (`skiff_types::suspicion`), and withholds its fencing lease.
+//! Publishes a node's silence in Skiff's own condition (`skiff_failover::suspicion`), and withholds its fencing lease.
 //!
 //! Only a heartbeat removes these marks, so they survive a leader change. A pod's mark is removed by its node's next
 //! report of that pod: after a reboot, heartbeats resume before the pods do.
@@ -11,9 +11,9 @@ use crate::liveness::Stage;
 use crate::pods;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use skiff_failover::fencing::{LEASE_WITHHELD, annotation};
+use skiff_failover::suspicion::{self, SUSPECTED, TIMEOUT};
 use skiff_json::{Value, json};
-use skiff_types::fencing::{LEASE_WITHHELD, annotation};
-use skiff_types::suspicion::{self, SUSPECTED, TIMEOUT};
 use skiff_view::{Key, Pod};
 
 /// How long a returned node has to report its pods. A report through a 0.2 server leaves the mark in place.

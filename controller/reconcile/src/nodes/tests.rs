@@ -3,9 +3,9 @@
 use super::*;
 use crate::testing::{World, merge, object};
 use crate::{NodeLiveness, Stage};
+use skiff_failover::fencing::LEASE_WITHHELD;
+use skiff_failover::suspicion::SUSPECTED;
 use skiff_json::{Value, json};
-use skiff_types::fencing::LEASE_WITHHELD;
-use skiff_types::suspicion::SUSPECTED;
 
 /// A Ready node with a pod CIDR and the TTL annotation.
 fn node(name: &str, rest: Value) -> Value {

@@ -14,7 +14,7 @@ use crate::nodes::is_ready;
 use crate::{Controller, Reads, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::fencing::LAPSED_MS;
+use skiff_failover::fencing::LAPSED_MS;
 use skiff_view::{Change, Key, Lease, Pod, View};
 
 pub(crate) use finished::FinishedPods;
@@ -102,7 +102,7 @@ impl Controller for OrphanedPods {
 /// Whether the node has the out-of-service taint and is not Ready, or is suspected.
 fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-    let is_down = !is_ready(node) || skiff_types::suspicion::is_suspected(node);
+    let is_down = !is_ready(node) || skiff_failover::suspicion::is_suspected(node);
     is_down && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 

@@ -9,10 +9,10 @@ use crate::moves::request::{self, POLL};
 use crate::moves::{destinations, files};
 use crate::{parent, pods, serving};
 use jiff::SignedDuration;
+use skiff_failover::fencing::Failover;
+use skiff_failover::listening::PortSet;
+use skiff_failover::pod_moves::{Cause, Move, Stage, is_shutting_down};
 use skiff_types::bug;
-use skiff_types::fencing::Failover;
-use skiff_types::listening::PortSet;
-use skiff_types::pod_moves::{Cause, Move, Stage, is_shutting_down};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
 

@@ -5,9 +5,9 @@ use crate::action::Context;
 use crate::parent::{Parent, Workload};
 use crate::replacement;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
+use skiff_failover::fencing::SPARE_FOR;
 use skiff_json::Value;
 use skiff_objects::selector::LabelSelector;
-use skiff_types::fencing::SPARE_FOR;
 use skiff_view::Pod;
 
 pub(super) const SETS: Workload = Workload { group: "apps", plural: "replicasets", kind: "ReplicaSet" };

@@ -5,8 +5,8 @@
 
 use crate::parent::Parent;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
+use skiff_compose_proto::annotations::{POD_NAMES, REPLICA_NAMES, SERVICE_LABEL};
 use skiff_json::Value;
-use skiff_types::compose::{POD_NAMES, REPLICA_NAMES, SERVICE_LABEL};
 use skiff_types::meta;
 use skiff_view::{Key, View};
 

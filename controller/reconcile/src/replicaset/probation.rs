@@ -8,7 +8,7 @@ use crate::{pods, serving};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_types::compose::SERVICE_LABEL;
+use skiff_compose_proto::annotations::SERVICE_LABEL;
 use skiff_view::{Key, Pod};
 
 const PROBATION: SignedDuration = SignedDuration::from_secs(5);

@@ -14,8 +14,9 @@ use crate::moves::{may_run_twice, request};
 use crate::{nodes, parent, pods, serving};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_types::fencing::is_unreachable;
-use skiff_types::{bug, suspicion};
+use skiff_failover::fencing::is_unreachable;
+use skiff_failover::suspicion;
+use skiff_types::bug;
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
 
@@ -148,8 +149,8 @@ mod tests {
     use super::super::ReplicaSets;
     use super::*;
     use crate::testing::{World, object, owned_by};
+    use skiff_failover::fencing::{SPARE_FOR, UNREACHABLE};
     use skiff_json::json;
-    use skiff_types::fencing::{SPARE_FOR, UNREACHABLE};
 
     /// A pod's name, node (empty if unschedulable) and readiness. `spare1` and `spare2` are spares for `first`.
     type Row = (&'static str, &'static str, bool);

@@ -5,7 +5,7 @@ use crate::action::{Action, Context, Plan, value};
 use crate::replica_failure::FAILURE;
 use crate::{pods, stalled};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
-use skiff_types::rollback::Rollback;
+use skiff_objects::rollback::Rollback;
 use skiff_view::Pod;
 use std::sync::Arc;
 

@@ -5,9 +5,9 @@ use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use skiff_json::{Value, json};
-use skiff_types::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
-use skiff_types::state_annotations::FORMER_CLAIM_CLASS;
-use skiff_types::volume_classes::{CHANGING, FORMER_CLASS};
+use skiff_objects::state_annotations::FORMER_CLAIM_CLASS;
+use skiff_storage::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
+use skiff_storage::volume_classes::{CHANGING, FORMER_CLASS};
 use skiff_view::claims::{
     SELECTED_NODE, class_of, is_for, node_terms, satisfies, selected_node, storage, volume_name, waits_for_pod,
 };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::testing::{World, check, merge, object};
 use skiff_json::{Value, json};
-use skiff_types::local_volumes::{self, USED};
+use skiff_storage::local_volumes::{self, USED};
 
 fn claim(name: &str, rest: Value) -> Value {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1Gi"}}});

@@ -4,7 +4,7 @@ use super::{PROVISIONED_BY, note, volumes};
 use crate::action::{Action, Context, Plan, time, value};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_json::json;
-use skiff_types::local_volumes::{FINALIZER, LocalVolume, USED, should_reclaim, was_used};
+use skiff_storage::local_volumes::{FINALIZER, LocalVolume, USED, should_reclaim, was_used};
 use skiff_view::claims::{claim_of, is_for, volume_name};
 use skiff_view::{Identity, Key, View};
 use std::sync::Arc;

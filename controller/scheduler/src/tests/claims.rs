@@ -2,7 +2,8 @@
 //! Volumes", "Storage Classes" (`volumeBindingMode`).
 
 use super::*;
-use skiff_types::{fencing, local_volumes};
+use skiff_failover::fencing;
+use skiff_storage::local_volumes;
 use skiff_view::claims::STORAGE_EXCLUDED;
 
 fn with_claim(name: &str, claim: &str) -> Value {
@@ -227,7 +228,7 @@ fn pod_needs_csi_driver_with_capacity() {
 
 /// The pod `old` has the replicated volume on `n2`, and `new` is to share it.
 fn sharing_a_replicated_volume() -> View {
-    let driver = skiff_types::replicated::DRIVER;
+    let driver = skiff_storage::replicated::DRIVER;
     let mut replicated = volume("n1", "c");
     replicated["spec"]["csi"]["driver"] = driver.into();
     replicated["spec"]["nodeAffinity"] = Value::Null;
@@ -326,7 +327,7 @@ fn an_excluded_node_gets_no_replicated_volume_until_it_is_back() {
 fn a_projects_local_volumes_stay_together_if_they_fit() {
     let of_shop = |name: &'static str, volume: &str| {
         let mut claim = claim(local_volumes::CLASS, volume);
-        claim["metadata"]["labels"][skiff_types::compose::PROJECT_LABEL] = "shop".into();
+        claim["metadata"]["labels"][skiff_compose_proto::annotations::PROJECT_LABEL] = "shop".into();
         ("persistentvolumeclaims", name, claim)
     };
 

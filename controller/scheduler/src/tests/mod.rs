@@ -158,7 +158,7 @@ fn a_node_under_pressure_is_the_last_resort_of_a_service() {
     let taint = json!({"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"});
     let closed = node("n1", "4", json!({"taints": [taint]}));
     let mut short = closed.clone();
-    short["metadata"]["annotations"] = json!({skiff_types::taints::ADMITS_UNDER_PRESSURE: "true"});
+    short["metadata"]["annotations"] = json!({skiff_objects::taints::ADMITS_UNDER_PRESSURE: "true"});
     let rejection = "0/1 nodes are available: 1 node(s) had untolerated taint(s) for lack of memory";
 
     for (nodes, pod, expected) in [

@@ -4,10 +4,10 @@ use super::folders;
 use crate::ServerState;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_backup::Tracked;
-use skiff_folders::is_excluded;
+use skiff_compose_proto::folders::is_excluded;
 use skiff_routes::backup::DataItem;
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::replicated::image_of;
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::replicated::image_of;
 use skiff_view::{Key, View};
 use std::time::{Duration, Instant};
 

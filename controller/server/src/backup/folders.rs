@@ -11,11 +11,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_apiserver::{PatchType, Select};
 use skiff_backup::{Sighting, Tracked, track};
+use skiff_compose_proto::annotations::SERVICE_LABEL;
+use skiff_compose_proto::folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_daemon::tasks::TaskResult;
-use skiff_folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
-use skiff_types::compose::SERVICE_LABEL;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,7 +150,9 @@ async fn is_named(server: &ServerState, folder: &Folder) -> anyhow::Result<bool>
         let kind = skiff_api::kinds::by_resource(group, "v1", resource).context("workloads are not served")?;
         for workload in server.client()?.list(&kind, &Select::namespace(&folder.namespace)).await?.items {
             let Ok(template) = skiff_json::from_value::<Pod>(workload["spec"]["template"].clone()) else { continue };
-            if skiff_folders::service_of(&template).is_some() && skiff_folders::names_folder(&template, folder) {
+            if skiff_compose_proto::folders::service_of(&template).is_some()
+                && skiff_compose_proto::folders::names_folder(&template, folder)
+            {
                 return Ok(true);
             }
         }
@@ -169,7 +171,7 @@ async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Recor
         let Some(pod) = client.find(&kind, &key.namespace, &key.name).await? else { continue };
         let Ok(pod) = skiff_json::from_value::<Pod>(pod) else { continue };
 
-        for mount in skiff_folders::written_by(&pod) {
+        for mount in skiff_compose_proto::folders::written_by(&pod) {
             let folder = Folder::new(&key.namespace, &node, &mount.path);
             let tracked = found.entry(folder.id()).or_insert_with(|| Tracked {
                 folder,
@@ -178,7 +180,7 @@ async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Recor
                 is_excluded: true,
                 ..Tracked::default()
             });
-            tracked.services.extend(skiff_folders::service_of(&pod).map(Into::into));
+            tracked.services.extend(skiff_compose_proto::folders::service_of(&pod).map(Into::into));
             tracked.is_excluded &= mount.is_excluded;
         }
     }

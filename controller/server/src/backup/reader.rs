@@ -5,7 +5,7 @@ use crate::volumes::node;
 use anyhow::ensure;
 use skiff_backup::Volume;
 use skiff_routes::backup::REPLACE_NODE;
-use skiff_types::volume_moves::is_restoring;
+use skiff_storage::volume_moves::is_restoring;
 use skiff_view::Key;
 
 pub(super) struct Reader {

@@ -31,7 +31,7 @@ pub fn survey(view: &View) -> Vec<Candidate> {
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         let is_closed = taints.any(|taint| taint.key != BUILDER && taint.effect != "PreferNoSchedule")
             || node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
-            || skiff_types::suspicion::is_suspected(node);
+            || skiff_failover::suspicion::is_suspected(node);
 
         Some(Candidate {
             name: node.metadata.name.clone()?,

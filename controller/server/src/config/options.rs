@@ -60,7 +60,7 @@ pub struct Options {
     /// How long a node may be silent before the standard conditions and taints change.
     pub node_monitor_grace_period: std::time::Duration,
     /// The failover policy of stateful pods that have no annotation.
-    pub stateful_failover: skiff_types::fencing::Failover,
+    pub stateful_failover: skiff_failover::fencing::Failover,
     /// Lifetime of the certificates that this server issues.
     pub certificate_life: jiff::SignedDuration,
     pub anonymous: bool,

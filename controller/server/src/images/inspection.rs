@@ -3,12 +3,12 @@
 use super::operations;
 use crate::ServerState;
 use crate::state::images::{blocking, rejected};
+use skiff_compose_proto::annotations::IMAGE_FIELDS;
 use skiff_fleet::NodeApiError;
 use skiff_json::{Value, json};
 use skiff_routes::images::Inspected;
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::{Digest, ImageName, architecture};
-use skiff_types::compose::IMAGE_FIELDS;
 
 /// Bounds a response, because a tenant writes the configuration.
 const SETTINGS_BYTES_MAX: usize = 16 << 10;

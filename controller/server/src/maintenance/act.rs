@@ -11,11 +11,11 @@ use futures_util::{StreamExt as _, stream};
 use skiff_api::kinds;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
+use skiff_failover::pod_moves::{MOVE, Move, Stage};
 use skiff_json::{Value, json};
 use skiff_maintenance::{Effect, Failure, Operation, Requester, Response, Results};
 use skiff_reconcile::moves::{Departure, departure};
 use skiff_routes::volumes::MoveRequest;
-use skiff_types::pod_moves::{MOVE, Move, Stage};
 use skiff_view::Pod;
 
 const EFFECTS_AT_ONCE: usize = 32;

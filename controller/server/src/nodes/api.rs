@@ -21,8 +21,8 @@ use skiff_identity::{Role, Subject, Token};
 use skiff_json::{Map, Value, json};
 use skiff_manager::write_event;
 use skiff_proto::fleet as pb;
+use skiff_storage::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_types::keys::{JOIN_TAINTS, NODE_KEY_HASH};
-use skiff_types::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_types::read::Decode as _;
 use skiff_view::{Key, Resource};
 use std::future::Future;
@@ -226,7 +226,7 @@ impl NodeClients {
         let rejected = |error: &dyn std::fmt::Display| NodeApiError::Rejected(error.to_string());
         let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|error| rejected(&error))?;
         let nodes = kind("nodes")?;
-        let taints = skiff_types::taints::parse_all(&request.taints).map_err(|error| rejected(&error))?;
+        let taints = skiff_objects::taints::parse_all(&request.taints).map_err(|error| rejected(&error))?;
 
         let mut annotations = json!({NODE_KEY_HASH: hash});
         if !taints.is_empty() {

@@ -3,11 +3,11 @@
 //! All timeouts count only the time during which this server was listening, on the monotonic clock.
 
 use jiff::Timestamp;
+use skiff_failover::fencing::LAPSED_MS;
+use skiff_failover::suspicion::TIMEOUT_MIN;
 use skiff_fleet::{HeartbeatStatus, Heartbeats};
 use skiff_reconcile::{Liveness, NodeLiveness, Stage};
 use skiff_types::bug;
-use skiff_types::fencing::LAPSED_MS;
-use skiff_types::suspicion::TIMEOUT_MIN;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,7 @@
 
 use crate::ServerState;
 use futures_util::future::BoxFuture;
-use skiff_types::fencing::{is_lease_revoked, is_lease_withheld};
+use skiff_failover::fencing::{is_lease_revoked, is_lease_withheld};
 use skiff_view::Key;
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! Merges agent reports into node status, pod status and Event objects, preserving fields that other writers own.
 
 use jiff::Timestamp;
+use skiff_failover::cut_off::PODS_UNREACHABLE;
+use skiff_failover::listening::LISTENING;
+use skiff_failover::suspicion::SUSPECTED;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
-use skiff_types::cut_off::PODS_UNREACHABLE;
-use skiff_types::listening::LISTENING;
-use skiff_types::suspicion::SUSPECTED;
 
 /// Pod conditions that only the node reports, and only while they apply.
 const NODE_OWNED_CONDITIONS: [&str; 3] = ["PodResizePending", "PodResizeInProgress", LISTENING];

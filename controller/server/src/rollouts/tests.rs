@@ -4,8 +4,8 @@ use super::*;
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, PatchType, TokenSigner};
 use skiff_daemon::tasks::Tasks;
+use skiff_objects::state_annotations::CONFIG_HASHES;
 use skiff_reconcile::Settings;
-use skiff_types::state_annotations::CONFIG_HASHES;
 use std::sync::Arc;
 
 async fn lead() -> LeaderContext {

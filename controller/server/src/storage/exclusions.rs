@@ -4,11 +4,11 @@ use super::stored;
 use crate::state::Leader;
 use anyhow::{Context as _, Result};
 use skiff_apiserver::{Client, PatchType};
+use skiff_failover::fencing::annotation;
 use skiff_json::json;
 use skiff_reconcile::EventNote;
 use skiff_storage::exclusion::{ANNOTATION, Exclusion, Scope};
 use skiff_storage_controller::faults::Decision;
-use skiff_types::fencing::annotation;
 use skiff_view::claims::STORAGE_EXCLUDED;
 use skiff_view::{Key, Resource, View};
 

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use skiff_apiserver::{Client, DeleteOptions};
+use skiff_failover::pod_moves::Stage;
 use skiff_reconcile::moves::pull;
-use skiff_types::pod_moves::Stage;
 use skiff_view::{Key, Pod, SharedView};
 use std::time::{Duration, Instant};
 

@@ -6,10 +6,10 @@ use anyhow::{Context as _, anyhow, ensure};
 use axum::body::Body;
 use http::Request;
 use skiff_apiserver::{Client, DeleteOptions, UserInfo};
+use skiff_compose_proto::kept_files::{Found, LayerId, Step};
 use skiff_reconcile::moves::destinations;
 use skiff_reconcile::moves::ledger::{Job, Location, Outcome};
 use skiff_scheduler::Scheduler;
-use skiff_types::kept_files::{Found, LayerId, Step};
 use skiff_view::{Key, View};
 use std::time::Duration;
 

@@ -12,10 +12,10 @@ use skiff_daemon::tasks::TaskResult;
 use skiff_disruption::{Disruption, Fate, Obstacle, Question, cost};
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
+use skiff_storage::local_volumes::{USED, hostname_of, location_spec};
+use skiff_storage::volume_classes::{Class, image_spec};
+use skiff_storage::volume_moves::{LAST_MOVE, Move, MovedVolume, Phase, Step, is_restoring};
 use skiff_types::keys::REPLACEMENT_PENDING;
-use skiff_types::local_volumes::{USED, hostname_of, location_spec};
-use skiff_types::volume_classes::{Class, image_spec};
-use skiff_types::volume_moves::{LAST_MOVE, Move, MovedVolume, Phase, Step, is_restoring};
 use skiff_view::{Key, Pod, Resource, View};
 use std::time::{Duration, Instant};
 

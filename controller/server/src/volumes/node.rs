@@ -8,8 +8,8 @@ use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Move, MovedVolume, Step, StepRequest};
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Move, MovedVolume, Step, StepRequest};
 use skiff_view::{Key, View};
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_apiserver::{Client, PatchType};
 use skiff_json::{Value, json};
-use skiff_types::volume_moves::{MOVE, Move, Phase};
+use skiff_storage::volume_moves::{MOVE, Move, Phase};
 use skiff_view::{Key, Pod, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;

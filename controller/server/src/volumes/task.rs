@@ -4,7 +4,7 @@ use super::mover::Mover;
 use super::stored;
 use crate::state::Leader;
 use skiff_daemon::tasks::{TaskResult, Tasks};
-use skiff_types::volume_moves::{Move, Phase};
+use skiff_storage::volume_moves::{Move, Phase};
 use skiff_view::Changes;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -56,7 +56,7 @@ fn runnable(mut moves: Vec<Move>) -> Vec<Move> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_types::volume_moves::MovedVolume;
+    use skiff_storage::volume_moves::MovedVolume;
 
     #[test]
     fn a_move_that_holds_a_volume_runs_before_any_other() {

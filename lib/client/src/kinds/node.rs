@@ -20,7 +20,7 @@ impl NodeExt for Node {
 
     fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(|condition| condition.status == "True")
-            && !skiff_types::suspicion::is_silent(self)
+            && !skiff_failover::suspicion::is_silent(self)
     }
 
     fn is_cordoned(&self) -> bool {
@@ -45,8 +45,8 @@ impl NodeExt for Node {
 mod tests {
     use super::*;
     use crate::kinds::{Pod, PodExt as _, decode};
+    use skiff_failover::suspicion::SUSPECTED;
     use skiff_json::json;
-    use skiff_types::suspicion::SUSPECTED;
 
     #[test]
     fn a_silent_node_and_its_pods_are_not_ready() {

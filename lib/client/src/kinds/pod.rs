@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, Pod,
     PodCondition, PodSpec, PodTemplateSpec, Volume,
 };
-use skiff_types::suspicion::SUSPECTED;
+use skiff_failover::suspicion::SUSPECTED;
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

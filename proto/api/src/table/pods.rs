@@ -114,7 +114,8 @@ impl PodSummary {
             state.add_containers(pod);
         }
 
-        if let Some(suspicion) = skiff_types::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed"))
+        if let Some(suspicion) =
+            skiff_failover::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed"))
         {
             state.summary = suspicion.into();
         }

@@ -101,7 +101,7 @@ pub(crate) fn claim_update(errors: &mut Errors, new: &Value, old: &Value) {
         if text(old_spec, "volumeName").is_empty() {
             spec.shift_remove("volumeName");
         }
-        if some(old_spec, "storageClassName").is_none() || skiff_types::volume_classes::is_permitted(new, old) {
+        if some(old_spec, "storageClassName").is_none() || skiff_storage::volume_classes::is_permitted(new, old) {
             spec.shift_remove("storageClassName");
         }
         if is_bound {
@@ -336,7 +336,7 @@ pub(crate) fn volume_update(errors: &mut Errors, new: &Value, old: &Value) {
 
     // The secret for expansion may be added later, because older volumes could not have one.
     let expand_secret = ["csi", "controllerExpandSecretRef"];
-    let is_moved = skiff_types::volume_moves::is_switch(new, old);
+    let is_moved = skiff_storage::volume_moves::is_switch(new, old);
     let is_same = |kind: &str| match (some(spec, kind), some(old_spec, kind)) {
         _ if kind == "csi" && is_moved => true,
         (Some(new_source), Some(old_source)) if kind == "csi" && meta::at(old_spec, &expand_secret).is_none() => {

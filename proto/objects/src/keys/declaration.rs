@@ -1,6 +1,6 @@
 //! The declaration of one annotation or label: where it has an effect, and who may write it.
 
-use skiff_types::state_annotations::StateAnnotation;
+use crate::state_annotations::StateAnnotation;
 
 /// A role of a request. One request can have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

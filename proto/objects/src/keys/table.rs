@@ -5,7 +5,7 @@
 
 use super::declaration::Writer::{Administrators, Controllers, HostUsers, Node, Users};
 use super::declaration::{ANY, Declaration, annotation, label, state};
-use skiff_types::state_annotations as state;
+use crate::state_annotations as state;
 
 /// The declarations, by their heading in the manual.
 pub const SECTIONS: [(&str, &[Declaration]); 6] = [

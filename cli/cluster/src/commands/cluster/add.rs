@@ -13,7 +13,7 @@ use skiff_operations::hosts::ports;
 use skiff_operations::hosts::targets::Target;
 use skiff_operations::service::flags::ServiceFlags;
 use skiff_operations::service::layout::Role;
-use skiff_types::encryption::Order;
+use skiff_routing::encryption::Order;
 use std::net::SocketAddr;
 
 /// Install Skiff on hosts over SSH, and join them to the cluster

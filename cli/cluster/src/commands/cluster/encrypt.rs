@@ -6,7 +6,7 @@ use skiff_console::print::print_text;
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::doctor::pod_network;
 use skiff_operations::pod_encryption;
-use skiff_types::encryption::Order;
+use skiff_routing::encryption::Order;
 
 /// Encrypt the pod traffic between nodes with WireGuard, without restarting anything
 ///

@@ -21,7 +21,7 @@ use skiff_operations::relays::{ADD_RELAY, dependent_pair};
 use skiff_operations::whatif::WhatIf;
 use skiff_operations::{drain, images, node_networks, storage};
 use skiff_routes::operations::{DrainRequest, Request};
-use skiff_types::local_volumes::LocalVolume;
+use skiff_storage::local_volumes::LocalVolume;
 use skiff_view::claims::claim_of;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -275,8 +275,8 @@ async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Option
 
     let decode = |(key, _)| cluster.object(key).map(skiff_client::kinds::decode);
     let pods: Vec<Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
-    let services = pods.iter().filter(|pod| skiff_folders::service_of(pod).is_some());
-    let mounts = services.flat_map(skiff_folders::written_by).filter(|mount| !mount.is_excluded);
+    let services = pods.iter().filter(|pod| skiff_compose_proto::folders::service_of(pod).is_some());
+    let mounts = services.flat_map(skiff_compose_proto::folders::written_by).filter(|mount| !mount.is_excluded);
     let mut paths = recorded_folders(api, name).await?;
     paths.extend(mounts.map(|mount| mount.path));
     for path in paths {

@@ -109,9 +109,9 @@ mod tests {
         };
 
         let mut fenced = pod("db-0", Some("StatefulSet"), "1");
-        fenced.1["metadata"]["annotations"] = json!({skiff_types::fencing::LEASE: "1"});
+        fenced.1["metadata"]["annotations"] = json!({skiff_failover::fencing::LEASE: "1"});
         fenced.1["status"]["conditions"] =
-            json!([{"type": skiff_types::fencing::LEASED, "status": "True", "message": "1"}]);
+            json!([{"type": skiff_failover::fencing::LEASED, "status": "True", "message": "1"}]);
         let objects = [
             node("a", "8"),
             node("b", "2"),

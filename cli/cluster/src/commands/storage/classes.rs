@@ -8,7 +8,7 @@ use skiff_client::{Api, Collection, Error};
 use skiff_json::{Value, json};
 use skiff_operations::errors::is_missing;
 use skiff_operations::polling::Poller;
-use skiff_types::replicated::{CLASS, DRIVER};
+use skiff_storage::replicated::{CLASS, DRIVER};
 use std::time::Duration;
 
 const GROUP: &str = "snapshot.storage.k8s.io";

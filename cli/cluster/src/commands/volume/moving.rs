@@ -9,10 +9,10 @@ use skiff_operations::volume_moves::follow::{active_moves, follow, wait_for_end}
 use skiff_operations::volume_moves::plan::{Group, Planner};
 use skiff_operations::{admin, volumes};
 use skiff_routes::volumes::CANCEL;
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::replicated;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::MovedVolume;
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::replicated;
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::MovedVolume;
 use skiff_view::Key;
 use skiff_view::claims::volume_name;
 

@@ -12,7 +12,7 @@ use skiff_operations::connection::ClusterArgs;
 use skiff_operations::whatif::WhatIf;
 use skiff_operations::{admin, volumes};
 use skiff_routes::volumes::{REPLICATED_UNDELETE, UNDELETE};
-use skiff_types::volume_moves::{MovedVolume, TrashEntry};
+use skiff_storage::volume_moves::{MovedVolume, TrashEntry};
 use skiff_view::Key;
 use skiff_view::claims::{claim_of, volume_name};
 

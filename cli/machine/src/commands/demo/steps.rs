@@ -8,9 +8,9 @@ use super::writer::Writer;
 use nix::sys::signal::Signal;
 use skiff_client::Selector;
 use skiff_client::kinds::{ConfigMap, Job, Pod, PodExt as _, ResourceExt as _};
+use skiff_failover::fencing::LEASED;
 use skiff_json::json;
 use skiff_local::Direction;
-use skiff_types::fencing::LEASED;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 

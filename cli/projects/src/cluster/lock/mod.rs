@@ -48,7 +48,7 @@ impl Lock {
     pub async fn acquire(api: &Api, project: &str, holder: String, wait_max: Duration) -> failure::Result<Lock> {
         let ticket = Arc::new(Ticket {
             config_maps: api.namespaced(&api.namespace),
-            name: skiff_types::compose::lock_name(project),
+            name: skiff_compose_proto::annotations::lock_name(project),
             entry: Entry { id: rand::random::<u32>().into(), holder, process: Process::own(), renewals: 0 },
             renewed_at: Mutex::new(SystemTime::now()),
         });

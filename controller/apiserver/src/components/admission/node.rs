@@ -9,8 +9,8 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_objects::node_labels::is_restricted;
 use skiff_types::meta;
-use skiff_types::node_labels::is_restricted;
 use std::collections::BTreeSet;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";

@@ -3,8 +3,9 @@
 use super::Admission;
 use skiff_api::Kind;
 use skiff_json::Value;
-use skiff_types::rollback::Rollback;
-use skiff_types::{meta, state_annotations};
+use skiff_objects::rollback::Rollback;
+use skiff_objects::state_annotations;
+use skiff_types::meta;
 
 const HELM_MANAGER: &str = "helm";
 /// The user of the task that rolls back.

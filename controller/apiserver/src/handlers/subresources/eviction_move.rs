@@ -9,10 +9,10 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use jiff::{SignedDuration, Timestamp};
 use skiff_api::status::Status;
+use skiff_failover::pod_moves::{Cause, MOVE, Move, Stage};
 use skiff_json::{Value, json};
 use skiff_types::keys::REPLACEMENT_PENDING;
 use skiff_types::meta;
-use skiff_types::pod_moves::{Cause, MOVE, Move, Stage};
 use std::time::Duration;
 
 /// A leader of an older release never responds to a request.
@@ -38,7 +38,8 @@ pub(super) async fn applies(state: &State, pod: &Value) -> Result<bool, Status> 
 
 pub(super) fn is_serving(pod: &Value) -> bool {
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    meta::list_at(pod, &["status", "conditions"]).iter().any(is_ready) && skiff_types::suspicion::label(pod).is_none()
+    meta::list_at(pod, &["status", "conditions"]).iter().any(is_ready)
+        && skiff_failover::suspicion::label(pod).is_none()
 }
 
 /// Asks the pod to move, and rejects the eviction while that is under way. An in-process client repeats its

@@ -22,8 +22,8 @@ pub(super) use services::{
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use skiff_objects::ingress;
 use skiff_routing::Socket;
-use skiff_types::ports::{NODE_PORTS, OF_SKIFF, SPLITS_PORTS};
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
+use skiff_routing::ports::{NODE_PORTS, OF_SKIFF, SPLITS_PORTS};
+use skiff_storage::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_view::{Key, View};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -83,11 +83,11 @@ impl Rules for Node {
             Some(_) => "NotReady".to_string(),
             None => "Unknown".to_string(),
         };
-        if let Some(suspicion) = skiff_types::suspicion::label(object).filter(|_| status == "Ready") {
+        if let Some(suspicion) = skiff_failover::suspicion::label(object).filter(|_| status == "Ready") {
             status = format!("{status},{suspicion}");
         }
         let is_cut_off = |condition: &Value| {
-            meta::str_at(condition, &["type"]) == skiff_types::cut_off::PODS_UNREACHABLE
+            meta::str_at(condition, &["type"]) == skiff_failover::cut_off::PODS_UNREACHABLE
                 && meta::str_at(condition, &["status"]) == "True"
         };
         if meta::list_at(object, &["status", "conditions"]).iter().any(is_cut_off) {

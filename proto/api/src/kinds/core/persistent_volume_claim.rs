@@ -79,7 +79,7 @@ impl Rules for PersistentVolumeClaim {
             defaults::storage::drop_unknown_data_source(new);
         }
         defaults::storage::pair_data_sources(new);
-        skiff_types::volume_classes::ignore_former_class(new, old);
+        skiff_storage::volume_classes::ignore_former_class(new, old);
     }
 
     fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {

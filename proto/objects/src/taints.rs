@@ -1,7 +1,7 @@
 //! The text form of taints, and toleration matching for scheduling and eviction.
 
-use crate::meta::names;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+use skiff_types::meta::names;
 
 /// Node annotation of an agent that admits pods with a controller or a claim in spite of its pressure conditions.
 pub const ADMITS_UNDER_PRESSURE: &str = "skiff.dev/admits-under-pressure";

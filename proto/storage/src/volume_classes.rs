@@ -3,11 +3,12 @@
 //! One write gives the PersistentVolume its new source and class. The volume controller then changes the class of the
 //! PVC, which is otherwise immutable.
 
-use crate::state_annotations::FORMER_CLAIM_CLASS;
-use crate::{local_volumes, meta, replicated};
+use crate::{local_volumes, replicated};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use skiff_json::{Value, json};
+use skiff_objects::state_annotations::FORMER_CLAIM_CLASS;
+use skiff_types::meta;
 
 /// The annotation with the class that a PersistentVolume had before.
 pub const FORMER_CLASS: &str = "skiff.dev/former-class";

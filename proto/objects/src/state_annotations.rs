@@ -3,9 +3,9 @@
 //! OpenTofu and Terraform treat every annotation outside `kubernetes.io` as drift, so these are inside that domain.
 //! Most had a key in `skiff.dev` before, which backups and older servers still have.
 
-use crate::meta;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// One piece of state, by its two keys. Writing it removes the legacy key, so where both exist, an older server has
 /// written the legacy one last, and that one counts.

@@ -1,10 +1,10 @@
 //! The record of a rollback on a workload. While it applies, the workload's status reports the failed rollout.
 
-use crate::meta;
 use crate::state_annotations::ROLLBACK;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The annotation with which a workload opts in.
 pub const ON_FAILURE: &str = "skiff.dev/rollback-on-failure";

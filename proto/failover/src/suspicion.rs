@@ -4,11 +4,11 @@
 //! Other software takes irreversible steps when a node or pod stops being Ready, such as promoting a database replica.
 //! Skiff's own fast, reversible steps therefore follow [`SUSPECTED`] instead.
 
-use crate::duration::{self, InvalidDuration};
 use crate::fencing::annotation;
-use crate::meta;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use skiff_json::Value;
+use skiff_types::duration::{self, InvalidDuration};
+use skiff_types::meta;
 use std::time::Duration;
 
 /// A condition of nodes and pods. `True` means that the node has probably failed. On a node, `Unknown` means that it

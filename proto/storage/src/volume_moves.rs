@@ -4,12 +4,12 @@
 //! write changes its node and decides the move. See docs/decisions/0045.
 
 use crate::local_volumes::{DRIVER, LocalVolume};
-use crate::quantity::Quantity;
 use crate::replicated;
 use crate::volume_classes::Class;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
+use skiff_types::quantity::Quantity;
 use std::collections::BTreeMap;
 
 /// The annotation with a [`Move`] as JSON.
@@ -166,10 +166,12 @@ impl std::fmt::Display for MovedVolume {
 
 /// Whether an update of a PersistentVolume is a move's switch, which alone may change its node or its driver.
 pub fn is_switch(new: &Value, old: &Value) -> bool {
-    let last_move = |volume| crate::meta::annotation(volume, LAST_MOVE);
+    let last_move = |volume| skiff_types::meta::annotation(volume, LAST_MOVE);
 
-    let is_move = match [old, new].map(|volume| crate::meta::str_at(volume, &["spec", "csi", "driver"])) {
-        [DRIVER, DRIVER] => crate::meta::equal_except(&new["spec"]["csi"], &old["spec"]["csi"], &["volumeAttributes"]),
+    let is_move = match [old, new].map(|volume| skiff_types::meta::str_at(volume, &["spec", "csi", "driver"])) {
+        [DRIVER, DRIVER] => {
+            skiff_types::meta::equal_except(&new["spec"]["csi"], &old["spec"]["csi"], &["volumeAttributes"])
+        }
         [DRIVER, replicated::DRIVER] | [replicated::DRIVER, DRIVER] => true,
         _ => false,
     };

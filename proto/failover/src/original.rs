@@ -14,7 +14,7 @@ pub fn digest<'a>(images: &'a str, container: &str, image: &str) -> Option<&'a s
     if image.contains('@') {
         return None;
     }
-    crate::compose::value_of(images, container)?.strip_prefix(image)?.strip_prefix('@')
+    skiff_types::meta::value_of(images, container)?.strip_prefix(image)?.strip_prefix('@')
 }
 
 /// A container's pair for [`IMAGES`], from its status. One that has not started passes on its `inherited` pair.

@@ -2,10 +2,10 @@
 //!
 //! Only the leader writes the [`Ledger`]. A node starts a pod once the ledger lists it, with the files that it names.
 
-use crate::compose::KEEP_FILES;
-use crate::volume_moves::Amount;
+use crate::annotations::KEEP_FILES;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
+use skiff_storage::volume_moves::Amount;
 
 /// The annotation of a Service that has [`KEEP_FILES`], with a [`Ledger`] as JSON.
 pub const LEDGER: &str = "skiff.dev/kept-layers";

@@ -3,8 +3,6 @@
 //! A folder is known only from a pod that passed admission and mounts it for writing. The project's record is never
 //! read, because a tenant can write it without the right to mount what it names.
 
-#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
-
 mod folder;
 mod mounts;
 

@@ -1,5 +1,7 @@
 //! The annotations with which `skiff compose` requests Docker's behaviour from nodes. Older nodes ignore them.
 
+use skiff_types::meta::value_of;
+
 /// Pod annotation with `CONTAINER=no` or `CONTAINER=on-failure[:RETRIES]` pairs. Such a container stays exited while
 /// its pod stays Running, so that no controller replaces the pod.
 pub const RESTART: &str = "skiff.dev/restart";
@@ -16,7 +18,7 @@ pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
 pub const PREVIOUS_NODES: &str = "compose.skiff.dev/previous-nodes";
 /// Pod annotation with `CONTAINER=IMAGE-ID` pairs. A node that has another image under the tag checks for a newer one.
 pub const IMAGE_IDS: &str = "skiff.dev/image-ids";
-/// Pod annotation with `CONTAINER=USER[:GROUP]` pairs, which take precedence over [`crate::keys::IMAGE_USER`].
+/// Pod annotation with `CONTAINER=USER[:GROUP]` pairs, which take precedence over [`skiff_types::keys::IMAGE_USER`].
 pub const IMAGE_USERS: &str = "skiff.dev/image-users";
 /// Pod annotation with `VOLUME=PERMISSIONS` pairs, for the `hostPath` volumes whose devices containers may open.
 pub const DEVICES: &str = "skiff.dev/devices";
@@ -86,11 +88,6 @@ impl Unfinished {
 /// The ConfigMap that a command rewrites every few seconds while it changes the project.
 pub fn lock_name(project: &str) -> String {
     format!("compose.{project}.lock")
-}
-
-/// The value of `name` in a comma-separated list of `NAME=VALUE`.
-pub fn value_of<'a>(pairs: &'a str, name: &str) -> Option<&'a str> {
-    pairs.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Whether the value of [`RESTART`] keeps a container from restarting.

@@ -1,9 +1,9 @@
 //! Finds the paths of its node in which a pod keeps data.
 
-use crate::Folder;
+use crate::annotations::SERVICE_LABEL;
+use crate::folders::Folder;
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_types::compose::SERVICE_LABEL;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
