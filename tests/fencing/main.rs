@@ -1,7 +1,8 @@
 //! Deterministic simulation of fencing: checks that a fenced pod never runs twice, with leases, heartbeats and leader
 //! changes at millisecond resolution. See `docs/internals/simulation.md`.
 //!
-//! `SKIFF_SIM_SEEDS` sets the number of seeds. `SKIFF_SIM_SEED` replays one with a full trace.
+//! `SKIFF_SIM_SEEDS` sets the number of seeds and `SKIFF_SIM_FIRST` the first one. `SKIFF_SIM_SEED` replays one with a
+//! full trace.
 
 #![cfg(simulation)]
 
@@ -26,6 +27,7 @@ const BUGS: &[&str] = &[
     "leave_without_knowing",
     "moved_pod_resumes",
 ];
+const COMMAND: &str = "cargo test --test fencing -- --nocapture";
 const SEEDS: u64 = 1000;
 const SEEDS_FOR_A_BUG: u64 = 20_000;
 
@@ -33,14 +35,20 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
+/// The seeds to run, unless one is replayed.
+fn selected_seeds(default_count: u64) -> std::ops::Range<u64> {
+    let first = number("SKIFF_SIM_FIRST").unwrap_or(1);
+    first..first + number("SKIFF_SIM_SEEDS").unwrap_or(default_count)
+}
+
 #[test]
 fn no_two_run_at_once() {
     let plans = Plans::compute();
     let replayed_seed = number("SKIFF_SIM_SEED");
-    let seeds = replayed_seed.map_or(1..=number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..=seed);
+    let seeds = replayed_seed.map_or(selected_seeds(SEEDS), |seed| seed..seed + 1);
     let run_seed = |seed| match World::new(seed, &plans, replayed_seed.is_some()).run() {
         Ok(moves) => moves,
-        Err(broken) => panic!("{broken:?}: replay with SKIFF_SIM_SEED={seed}"),
+        Err(broken) => panic!("{broken:?}: replay with SKIFF_SIM_SEED={seed} {COMMAND} no_two_run_at_once"),
     };
 
     let moves: usize = seeds.clone().map(run_seed).sum();

@@ -46,6 +46,10 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
+fn first_seed() -> u64 {
+    number("SKIFF_SIM_FIRST").unwrap_or(1)
+}
+
 /// The result of a seed: its event count and digest.
 type SeedResult = Result<(u64, u64), Violation>;
 
@@ -199,7 +203,7 @@ fn check_seeds(first: u64, seeds: u64) -> Vec<(u64, u64)> {
 fn invariants_hold() {
     match number("SKIFF_SIM_SEED") {
         Some(seed) => check_seeds(seed, 1),
-        None => check_seeds(number("SKIFF_SIM_FIRST").unwrap_or(1), number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS)),
+        None => check_seeds(first_seed(), number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS)),
     };
 }
 
@@ -209,7 +213,7 @@ mod long {
     #[test]
     #[ignore = "long"]
     fn invariants_hold_for_more_seeds() {
-        check_seeds(SEEDS + 1, ORDERED - SEEDS);
+        check_seeds(first_seed() + SEEDS, ORDERED - SEEDS);
     }
 
     #[test]

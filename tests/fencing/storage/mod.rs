@@ -51,10 +51,13 @@ fn simulate(seed: u64, scenario: impl AsyncFnOnce(Arc<Ceph>) -> Outcome) -> Outc
 #[test]
 fn no_seed_breaks_an_invariant() {
     let replayed_seed = crate::number("SKIFF_SIM_SEED");
-    let seeds = replayed_seed.map_or(1..=crate::number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..=seed);
+    let seeds = replayed_seed.map_or(crate::selected_seeds(SEEDS), |seed| seed..seed + 1);
+    let command = format!("{} no_seed_breaks_an_invariant", crate::COMMAND);
 
     for scenario in [ATTACH, LEASE, FAULTS] {
-        let run = |seed| scenario(seed).unwrap_or_else(|broken| panic!("{broken}: replay with SKIFF_SIM_SEED={seed}"));
+        let run = |seed| {
+            scenario(seed).unwrap_or_else(|broken| panic!("{broken}: replay with SKIFF_SIM_SEED={seed} {command}"))
+        };
         let failovers: usize = seeds.clone().map(run).sum();
         assert!(
             replayed_seed.is_some() || failovers >= seeds.clone().count(),

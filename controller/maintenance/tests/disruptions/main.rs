@@ -15,6 +15,12 @@ use machines::Flaw;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+const COMMAND: &str = "cargo test --test disruptions -- --nocapture";
+
+fn first_seed() -> u64 {
+    std::env::var("SKIFF_SIM_FIRST").map_or(0, |seed| seed.parse().unwrap())
+}
+
 /// Returns how often each outcome occurred.
 fn check(seeds: Range<u64>) -> BTreeMap<String, usize> {
     let mut outcomes = BTreeMap::new();
@@ -23,7 +29,7 @@ fn check(seeds: Range<u64>) -> BTreeMap<String, usize> {
     for seed in seeds {
         match world::run(seed, None) {
             Ok(seen) => seen.into_iter().for_each(|outcome| *outcomes.entry(outcome).or_default() += 1),
-            Err(violation) => failures.push(format!("SKIFF_SIM_SEED={seed}: {violation}")),
+            Err(violation) => failures.push(format!("{violation}\nreplay with SKIFF_SIM_SEED={seed} {COMMAND}")),
         }
     }
 
@@ -40,8 +46,9 @@ fn operations_cost_what_their_plans_name() {
         return;
     }
 
+    let count: u64 = std::env::var("SKIFF_SIM_SEEDS").map_or(100, |count| count.parse().unwrap());
     // Operations that always refused would interrupt nothing either.
-    let outcomes = check(0..std::env::var("SKIFF_SIM_SEEDS").map_or(100, |count| count.parse().unwrap()));
+    let outcomes = check(first_seed()..first_seed() + count);
     for operation in ["Drain", "Rebalance", "Reboot", "Window", "Removal", "Upgrade"] {
         assert!(outcomes.contains_key(&format!("{operation} completed")), "no {operation} completed");
     }
@@ -53,13 +60,13 @@ mod long {
     #[test]
     #[ignore = "long"]
     fn the_first_5000_cases() {
-        check(0..5000);
+        check(first_seed()..first_seed() + 5000);
     }
 
     #[test]
     #[ignore = "long"]
     fn the_next_5000_cases() {
-        check(5000..10_000);
+        check(first_seed() + 5000..first_seed() + 10_000);
     }
 
     #[test]

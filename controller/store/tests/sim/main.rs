@@ -38,14 +38,20 @@ static TRIED: LazyLock<Mutex<HashMap<ThreadId, Try>>> = LazyLock::new(Mutex::def
 
 type Try = (u64, Option<&'static str>, Instant);
 
+fn replay_command(seed: u64, bug: Option<&str>) -> String {
+    let bug = bug.map(|bug| format!("SKIFF_SIM_BUG={bug} ")).unwrap_or_default();
+    format!("{bug}SKIFF_SIM_SEED={seed} cargo test --test sim -- --nocapture")
+}
+
 /// Exits the process if a seed hangs.
 fn watch_for_hangs() {
     loop {
         std::thread::sleep(Duration::from_secs(1));
         let tried = TRIED.lock();
         if let Some((seed, bug, _)) = tried.values().find(|(.., since)| since.elapsed() > SEED_TIMEOUT) {
+            let replay = replay_command(*seed, *bug);
             // The harness would capture `eprintln!`, and lose it at the exit.
-            writeln!(std::io::stderr(), "seed {seed} with the planted bug {bug:?} hangs").expect("writing to stderr");
+            writeln!(std::io::stderr(), "seed {seed} hangs\nreplay: {replay}").expect("writing to stderr");
             std::process::exit(1);
         }
     }
@@ -120,6 +126,10 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
+fn first_seed() -> u64 {
+    number("SKIFF_SIM_FIRST").unwrap_or(1)
+}
+
 /// Panics if one of the seeds violates an invariant.
 fn check_seeds(first: u64, seeds: u64, time: Duration) {
     let bug = std::env::var("SKIFF_SIM_BUG").ok().map(|name| {
@@ -132,9 +142,7 @@ fn check_seeds(first: u64, seeds: u64, time: Duration) {
     tally::print();
 
     if let Some((seed, Violation { invariant, detail })) = failure {
-        let bug = bug.map(|bug| format!("SKIFF_SIM_BUG={bug} ")).unwrap_or_default();
-        let command = "cargo test --test sim -- --nocapture";
-        panic!("seed {seed} violates \"{invariant}\":\n  {detail}\nreplay: {bug}SKIFF_SIM_SEED={seed} {command}");
+        panic!("seed {seed} violates \"{invariant}\":\n  {detail}\nreplay: {}", replay_command(seed, bug));
     }
 }
 
@@ -144,7 +152,7 @@ fn invariants_hold() {
         return check_seeds(seed, 1, Duration::MAX);
     }
 
-    let first = number("SKIFF_SIM_FIRST").unwrap_or(1);
+    let first = first_seed();
     let time = number("SKIFF_SIM_SECONDS").map(Duration::from_secs);
     // By default, every machine runs the same seeds.
     let seeds = number("SKIFF_SIM_SEEDS").unwrap_or(if time.is_some() { u64::MAX - first } else { SEEDS });
@@ -157,7 +165,7 @@ mod long {
     #[test]
     #[ignore = "long"]
     fn invariants_hold_for_more_seeds() {
-        check_seeds(SEEDS + 1, 3 * SEEDS, Duration::MAX);
+        check_seeds(first_seed() + SEEDS, 3 * SEEDS, Duration::MAX);
     }
 
     #[test]
