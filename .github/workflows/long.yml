@@ -52,6 +52,8 @@ jobs:
       - run: tests/run --long "$SHARD"
         env:
           SHARD: ${{ matrix.shard }}
+          # New seeds for each run. A re-run keeps its number, and so its seeds.
+          SKIFF_SEED_SERIES: ${{ github.run_number }}
 
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}

@@ -10,9 +10,9 @@ import sys
 import time
 from pathlib import Path
 
-from runner import leftovers, resume
+from runner import leftovers, resume, seeds
 from runner.plan import ROOT, Planner, Stage, is_slow_cpu, with_arguments
-from runner.results import Result, totals
+from runner.results import Result, repeat_command, totals
 from runner.stages import interrupt, interrupted, invoking_user, run_stages
 
 # Recordings of a reference API server are not part of the repository.
@@ -29,7 +29,8 @@ WEAKENING_VARIABLES = (
 )
 # These replay one seed or shorten a test, and are easily left set in a shell.
 NARROWING_VARIABLE = re.compile(
-    r"SKIFF_(SIM_.*|.*(SEEDS?|SECONDS|STEPS|OPERATIONS|COUNT|ONLY|KINDS)|SEQUENCES|KILLS|CUTS|ROUNDS|FAULTS|YEAR)"
+    r"SKIFF_(SIM_.*|.*(SEEDS?|SECONDS|STEPS|OPERATIONS|COUNT|ONLY|KINDS|EVENTS|HOGS)"
+    r"|SEED_SERIES|SEQUENCES|KILLS|CUTS|ROUNDS|FAULTS|YEAR)"
 )
 
 
@@ -46,6 +47,17 @@ def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument("names", nargs="*")
 
     return parser.parse_intermixed_args(words[:end]), words[end + 1 :]
+
+
+def read_seed_series(is_long: bool) -> int:
+    """The series that the environment selects. The default suite ignores it."""
+    if not is_long:
+        os.environ.pop(seeds.SERIES_VARIABLE, None)
+
+    try:
+        return seeds.parse_series(os.environ.get(seeds.SERIES_VARIABLE, "0"))
+    except ValueError as error:
+        sys.exit(str(error))
 
 
 def prepare_environment(target: Path) -> None:
@@ -93,7 +105,9 @@ def run_suite(stages: list[Stage], logs: Path) -> list[Result]:
     return results
 
 
-def run_shards(shards: dict[str, list[Stage]], target: Path, digest: str | None, may_resume: bool) -> list[Result]:
+def run_shards(
+    shards: dict[str, list[Stage]], target: Path, digest: str | None, may_resume: bool
+) -> dict[str, list[Result]]:
     """`digest` is that of the built source. Without one, the shards are incomplete and no pass is remembered."""
     os.environ["SKIFF_LONG"] = "1"
     os.environ.setdefault("SKIFF_FUZZ_SECONDS", "60")
@@ -101,24 +115,23 @@ def run_shards(shards: dict[str, list[Stage]], target: Path, digest: str | None,
     built = resume.build_times(target)
     logs = target / "test-logs"
 
-    results = []
+    results = {}
     for name, stages in shards.items():
         record = logs / f"{name}.json"
         if may_resume and (earlier := resume.load_passed(record, inputs)):
             print(f"== Shard {name} has already passed on this source")
-            results += earlier
+            results[name] = earlier
             continue
 
         print(f"== Shard {name}", flush=True)
         record.unlink(missing_ok=True)
-        latest = run_suite(stages, logs)
-        results += latest
+        results[name] = run_suite(stages, logs)
         if interrupted.is_set():
             break
 
         # Tests and programs are read as they run, so an edit or a build meanwhile changes what passed.
         if digest == resume.source_digest() and built == resume.build_times(target):
-            resume.save(record, inputs, latest)
+            resume.save(record, inputs, results[name])
 
     return results
 
@@ -127,13 +140,18 @@ def main() -> int:
     options, extra = parse_arguments()
     has_recordings = "SKIFF_GOLDEN" in os.environ or RECORDINGS.is_dir()
     has_slow_cpus = is_slow_cpu(Path("/proc/cpuinfo").read_text())
-    planner = Planner(options.target, sys.executable, len(os.sched_getaffinity(0)), has_recordings, has_slow_cpus)
+    cpus = len(os.sched_getaffinity(0))
+    seed_series = read_seed_series(options.long)
+    planner = Planner(options.target, sys.executable, cpus, has_recordings, has_slow_cpus, seed_series)
     if options.list_shards:
         print(*planner.shards(), sep="\n")
         return 0
 
     prepare_environment(options.target)
-    narrowing = sorted(filter(NARROWING_VARIABLE.fullmatch, os.environ))
+    narrowing = {name: value for name, value in sorted(os.environ.items()) if NARROWING_VARIABLE.fullmatch(name)}
+    for name, value in seeds.variables(seed_series).items():
+        os.environ.setdefault(name, value)
+
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
 
@@ -143,9 +161,14 @@ def main() -> int:
     begun = time.monotonic()
     if options.long:
         chosen = {name: with_arguments(stages, extra) for name, stages in planner.select_long(options.names).items()}
-        results = run_shards(chosen, options.target, None if extra else options.digest, may_resume=not options.names)
+        shards = run_shards(chosen, options.target, None if extra else options.digest, may_resume=not options.names)
+        results = [result for shard in shards.values() for result in shard]
+        repeats = [["--long", name] for name, shard in shards.items() if any(result.failed for result in shard)]
     else:
         results = run_suite(with_arguments(planner.select(options.names), extra), logs)
+        failed = [result.name for result in results if result.failed]
+        # Any part may have caused the leftovers.
+        repeats = [options.names if name == "leftovers" else [name] for name in failed]
 
     user = invoking_user()
     for path in logs.iterdir():
@@ -159,6 +182,8 @@ def main() -> int:
         print(f"Warning: some tests ran other cases than usual. To run the usual ones, unset {' '.join(narrowing)}.")
     if not any(result.passed or result.failed for result in results):
         print("No test ran: check the names and the filter.")
+    for arguments in repeats:
+        print(f"To repeat a failure: {repeat_command(narrowing, arguments, extra)}")
     print(totals(results))
 
     is_failed = any(result.failed for result in results) or not any(result.passed for result in results)

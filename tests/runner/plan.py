@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from runner import seeds
+
 ROOT = Path(__file__).resolve().parents[2]
 MACHINES = ROOT / "tests/machines"
 
@@ -56,6 +58,7 @@ class Planner:
     cpus: int
     has_recordings: bool
     has_slow_cpus: bool = False
+    seed_series: int = 0
 
     @property
     def workers(self) -> int:
@@ -145,7 +148,7 @@ class Planner:
         for name, programs in rust_shards().items():
             shards[name] = [[[self.nextest(name, "all", f"{LONG} and ({programs})", self.cpus)]]]
 
-        for name, one in machine_shards().items():
+        for name, one in machine_shards(self.seed_series).items():
             assert name not in shards, f"rename the topic {name}: a shard has that name"
             pytest = self.pytest(name, one.paths, "long", 1)
             shards[name] = [[[Part(name, ("env", *one.variables, *pytest.command, "-k", one.keyword), "pytest")]]]
@@ -181,7 +184,7 @@ class Slice:
     variables: tuple[str, ...] = ()
 
 
-def slices_of_slow_files() -> dict[str, Slice]:
+def slices_of_slow_files(series: int) -> dict[str, Slice]:
     """These files do not fit into the shard of their topic. The soak tests spread their steps over several seeds."""
 
     def of(name: str, keyword: str = "", *variables: str) -> Slice:
@@ -190,6 +193,8 @@ def slices_of_slow_files() -> dict[str, Slice]:
     systemd = "installation/test_systemd.py"
     cgroup_v2 = "nodes/test_cgroup_v2.py"
     upkeep = "storage/test_storage_upkeep.py"
+    # A test of upgrades reads the same variable, and keeps its seeds.
+    compose_seeds = [f"SKIFF_COMPOSE_SEEDS={seeds.seed_range(series, 100)}"] if series else []
     slices = {
         "soak": of("failover/test_soak.py"),
         "day": of("day/test_day.py"),
@@ -197,7 +202,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
         "unnoticed": of("failover/test_unnoticed.py"),
         "lossy-link": of("network/test_lossy_link.py"),
         "kernel-relay": of("network/test_kernel_relay.py"),
-        "compose-docker": of("deploys/test_compose_docker.py"),
+        "compose-docker": of("deploys/test_compose_docker.py", "", *compose_seeds),
         "compose-releases": of("deploys/test_compose_releases.py"),
         "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
@@ -212,20 +217,22 @@ def slices_of_slow_files() -> dict[str, Slice]:
         "cgroup-v2-pods": of(cgroup_v2, "pods"),
         "cgroup-v2": of(cgroup_v2, "not pods"),
     }
-    for seed in (1, 2, 3):
+    for number in (1, 2, 3):
+        seed = seeds.seed(series, number)
         soak = (f"SKIFF_SOAK_SEED={seed}", "SKIFF_SOAK_OPERATIONS=100")
         faults = (f"SKIFF_FAULT_SEED={seed}", "SKIFF_FAULTS=36")
-        slices[f"soak-data-{seed}"] = of("failover/test_soak_data.py", "", *soak)
-        slices[f"storage-faults-{seed}"] = of("storage/test_storage_faults.py", "", *faults)
-    for seed in range(1, 6):
-        slices[f"verdict-{seed}"] = of("diagnostics/test_verdict_soak.py", "", f"SKIFF_SOAK_SEED={seed}")
+        slices[f"soak-data-{number}"] = of("failover/test_soak_data.py", "", *soak)
+        slices[f"storage-faults-{number}"] = of("storage/test_storage_faults.py", "", *faults)
+    for number in range(1, 6):
+        seed = seeds.seed(series, number)
+        slices[f"verdict-{number}"] = of("diagnostics/test_verdict_soak.py", "", f"SKIFF_SOAK_SEED={seed}")
 
     return slices
 
 
-def machine_shards() -> dict[str, Slice]:
+def machine_shards(seed_series: int = 0) -> dict[str, Slice]:
     """A shard for each topic that has long tests, and the slices of the slow files."""
-    slices = slices_of_slow_files()
+    slices = slices_of_slow_files(seed_series)
     slow_files = {path for one in slices.values() for path in one.paths}
 
     topics: dict[str, list[Path]] = {}

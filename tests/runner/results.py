@@ -1,7 +1,8 @@
 """The result of a part, read from its runner's closing line, and the summary of a run."""
 
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from runner.plan import Part
@@ -48,6 +49,14 @@ def count_tests(part: Part, log: str, exit_code: int) -> tuple[int, int, int]:
     is_complete = exit_code == 0 and bool(lines) and (passed > 0 or part.may_be_empty)
 
     return passed, max(failed, int(not is_complete)), skipped
+
+
+def repeat_command(settings: Mapping[str, str], arguments: Sequence[str], extra: Sequence[str]) -> str:
+    """A shell command for tests/run with these variables, its own arguments, and those after `--`."""
+    assignments = [f"{name}={shlex.quote(value)}" for name, value in sorted(settings.items())]
+    words = ["tests/run", *arguments, *(["--", *extra] if extra else [])]
+
+    return " ".join([*assignments, shlex.join(words)])
 
 
 def totals(results: Sequence[Result]) -> str:

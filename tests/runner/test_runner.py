@@ -4,7 +4,7 @@ import pytest
 
 from runner import resume
 from runner.plan import MACHINES, Part, Planner, is_slow_cpu, machine_shards, rust_shards
-from runner.results import Result, count_tests
+from runner.results import Result, count_tests, repeat_command
 
 
 @pytest.mark.parametrize(
@@ -58,6 +58,19 @@ def test_a_filter_excuses_only_an_empty_selection(framework, exit_code, counts):
 )
 def test_slow_processors_run_fewer_clusters_at_a_time(tmp_path, cpuinfo, workers):
     assert Planner(tmp_path, "python", 2, has_recordings=False, has_slow_cpus=is_slow_cpu(cpuinfo)).workers == workers
+
+
+@pytest.mark.parametrize(
+    ("settings", "arguments", "extra", "command"),
+    [
+        ({}, ["unit"], [], "tests/run unit"),
+        ({"SKIFF_SEED_SERIES": "7"}, ["--long", "soak"], [], "SKIFF_SEED_SERIES=7 tests/run --long soak"),
+        ({"SKIFF_DAY_HOGS": "a b"}, ["--long", "day"], [], "SKIFF_DAY_HOGS='a b' tests/run --long day"),
+        ({}, ["machines"], ["-k", "not compose"], "tests/run machines -- -k 'not compose'"),
+    ],
+)
+def test_the_repeat_command_has_the_variables_and_the_filter(settings, arguments, extra, command):
+    assert repeat_command(settings, arguments, extra) == command
 
 
 def test_long_system_includes_the_long_rust_tests(tmp_path):
