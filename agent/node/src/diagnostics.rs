@@ -6,8 +6,10 @@ mod probe_pods;
 use crate::context::Agent;
 use crate::network::dns::NodeDns;
 use crate::network::placement;
+use crate::serve::Serve as _;
 use axum::{Json, Router, routing::get};
 use skiff_network::Network;
+use skiff_routes::agent::kubelet::NETWORK;
 use skiff_routes::checkup::{NodeDiagnostics, NodeNetwork, ServerConnection};
 use skiff_routing::encryption::Stage;
 use std::path::Path;
@@ -51,10 +53,7 @@ pub(super) fn route(agent: &'static Agent, dns: &NodeDns) -> Router {
         })
     };
 
-    Router::new()
-        .route("/checkup", get(handler))
-        .route("/checkup/network", get(move || describe_network(agent)))
-        .merge(probe_pods)
+    Router::new().route("/checkup", get(handler)).serve(&NETWORK, move || describe_network(agent)).merge(probe_pods)
 }
 
 async fn describe_network(agent: &'static Agent) -> Json<NodeNetwork> {

@@ -42,6 +42,7 @@ mod network;
 mod node_state;
 pub mod pods;
 mod requests;
+mod serve;
 mod tables;
 mod wiring;
 

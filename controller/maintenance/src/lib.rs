@@ -32,7 +32,7 @@ mod window;
 
 pub use admission::{Accepted, check, claim, reboot_needs, submit, submit_reboot};
 pub use advance::{Next, advance, needs, pause};
-pub use observations::{Agent, Needs, Observations, SitePort, World};
+pub use observations::{Needs, Observations, SitePort, World};
 pub use reboot::Reboot;
 pub use record::{Claim, Operation, Record, Requester, Work};
 pub use report::{planned, progress};

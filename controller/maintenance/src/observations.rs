@@ -1,29 +1,14 @@
 //! The facts that the view lacks, and which of the costly ones a decision needs.
 
 use jiff::Timestamp;
-use serde::Deserialize;
 use skiff_base::quorum::Voter;
 use skiff_health::Problem;
 use skiff_health::probe::Outcome;
 use skiff_procedures::Results;
+use skiff_routes::agent::RebootStatus;
 use skiff_view::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-
-/// An agent's response to `GET /reboot`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Agent {
-    pub boot_id: String,
-    pub is_needed: bool,
-    /// Why the machine must never be rebooted through this node.
-    pub obstacle: Option<String>,
-    /// Why it must not be rebooted now, such as "apt is running".
-    pub busy: Option<String>,
-    /// The pods that are still on the node start there again.
-    #[serde(default)]
-    pub keeps_pods: bool,
-}
 
 /// A port at which a machine's proxy should serve sites.
 #[derive(Clone, Debug)]
@@ -45,7 +30,7 @@ pub struct Observations {
     /// A server that would not continue a reboot as the leader.
     pub older_server: Option<String>,
     /// The response of each queried agent, or why there is none.
-    pub agents: BTreeMap<String, Result<Agent, String>>,
+    pub agents: BTreeMap<String, Result<RebootStatus, String>>,
     /// The machines that replicated storage cannot spare, each with the reason.
     pub storage_objections: BTreeMap<String, String>,
     /// The queried machines to which DNS or a floating IP would still send clients, each with the reason.

@@ -33,14 +33,15 @@ impl Cluster {
         cluster.seen.voters = vec![Voter { name: "s1".into(), is_up: true }];
 
         for name in NODES {
-            let agent = Agent { boot_id: name.into(), is_needed: true, keeps_pods: true, ..Agent::default() };
+            let agent =
+                RebootStatus { boot_id: name.into(), is_needed: true, keeps_pods: true, ..RebootStatus::default() };
             cluster.seen.agents.insert(name.into(), Ok(agent));
             cluster.write_node(name);
         }
         cluster
     }
 
-    fn agent(&mut self, name: &str) -> &mut Agent {
+    fn agent(&mut self, name: &str) -> &mut RebootStatus {
         self.seen.agents.get_mut(name).unwrap().as_mut().unwrap()
     }
 

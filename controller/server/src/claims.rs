@@ -3,6 +3,7 @@
 
 use crate::ServerState;
 use crate::messaging::router::{Call, Router};
+use crate::messaging::tunnel;
 use anyhow::{Context as _, ensure};
 use axum::body::{Body, to_bytes};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -13,6 +14,7 @@ use skiff_apiserver::{ApiServer, Permission, PermissionCheck, PortCheck, TakenPo
 use skiff_reconcile::new_sites;
 use skiff_reconcile::ports::requests::{Occupancy, Requester, Sockets, Verdict};
 use skiff_reconcile::ports::{Holder, PortConflict};
+use skiff_routes::agent::kubelet::LISTENERS;
 use skiff_routes::claims::{CHECK, Claims, Conflict, Conflicts, PortClaim};
 use skiff_view::View;
 use std::collections::BTreeMap;
@@ -203,7 +205,7 @@ async fn list_sockets(server: &ServerState) -> Sockets {
 }
 
 async fn sockets_of(api: &ApiServer, node: &str) -> anyhow::Result<Vec<(String, SocketAddr)>> {
-    let request = Request::get("/listeners").header(HOST, "node").body(Body::empty())?;
+    let request = tunnel::encode(&LISTENERS.endpoint, &())?;
     let response = api.request_node(node, request).await.map_err(|status| anyhow::anyhow!(status.message))?;
     ensure!(response.status().is_success(), "its agent responded with {}", response.status());
 

@@ -13,8 +13,6 @@ use tonic::transport::Channel;
 pub const ID_HEADER: &str = "skiff-cluster";
 /// In responses, `true` while the server knows a leader.
 pub const QUORUM_HEADER: &str = "skiff-quorum";
-/// The route of a node's administration API that reports the servers that the node sees.
-pub const SURVEY_PATH: &str = "/servers";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

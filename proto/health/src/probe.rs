@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Servers post a list of [`Probe`] to this path of a node, and receive an [`Outcome`] for each.
-pub const NODE_PATH: &str = "/probes";
 pub const PROBES_MAX: usize = 32;
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// The error of a handshake that no client could complete.

@@ -16,6 +16,6 @@ mod record;
 mod tail;
 
 pub use merge::merge;
-pub use query::{Follow, Incarnation, NODE_PATH, NodeQuery, Query};
+pub use query::{Follow, Incarnation, NodeQuery, Query};
 pub use record::{Event, LINE_BYTES_MAX, Line, Record, Source};
 pub use tail::Tail;

@@ -3,9 +3,6 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The agent's route.
-pub const NODE_PATH: &str = "/podLogs";
-
 /// Servers set creation times by their own clocks, which may differ by this much.
 const CLOCK_SKEW_SECONDS: i64 = 60;
 

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 /// Needs `list` on the pods of the namespace, or on nodes for [`Filter::machines`].
 pub static REPORT: Route<Filter, Report> = Route::query("/skiff/history").needs(Right::PerQuery);
-/// Servers post a [`NodeQuery`] to this path of a node, and receive a [`NodeReport`].
-pub const NODE_PATH: &str = "/history";
 
 pub const MINUTE: u64 = 60;
 /// The resolution after the first day.

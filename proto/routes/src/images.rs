@@ -136,8 +136,6 @@ pub struct Download {
 }
 
 impl Download {
-    /// In the node's administration API.
-    pub const PATH: &str = "/images/download";
     /// The response header that is `false` if no login was used.
     pub const IS_PRIVATE: &str = "skiff-private";
     /// The response header with the size of the blobs.

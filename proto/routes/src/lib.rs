@@ -8,6 +8,8 @@
 //!            api.request(&volumes::SURVEY.at(node), &directories)
 //! ```
 //!
+//! The routes from servers to agents are in [`agent`].
+//!
 //! # Invariants
 //!
 //! - Clients and servers of different releases call each other, so a path stays, and a type only gains fields.
@@ -16,6 +18,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod addresses;
+pub mod agent;
 pub mod alerts;
 pub mod backup;
 pub mod builds;

@@ -37,16 +37,25 @@ impl Parameters for String {
     }
 }
 
-impl<A: Display + FromStr, B: Display + FromStr> Parameters for (A, B) {
-    fn to_texts(&self) -> Vec<String> {
-        vec![self.0.to_string(), self.1.to_string()]
-    }
+macro_rules! tuple_parameters {
+    ($($type:ident $value:ident),+) => {
+        impl<$($type: Display + FromStr),+> Parameters for ($($type,)+) {
+            fn to_texts(&self) -> Vec<String> {
+                let ($($value,)+) = self;
+                vec![$($value.to_string()),+]
+            }
 
-    fn from_texts(texts: &[String]) -> Option<Self> {
-        let [first, second] = texts else { return None };
-        Some((first.parse().ok()?, second.parse().ok()?))
-    }
+            fn from_texts(texts: &[String]) -> Option<Self> {
+                let [$($value),+] = texts else { return None };
+                Some(($($value.parse().ok()?,)+))
+            }
+        }
+    };
 }
+
+tuple_parameters!(A first, B second);
+tuple_parameters!(A first, B second, C third);
+tuple_parameters!(A first, B second, C third, D fourth);
 
 /// The service of a machine that a request is for. A server that runs pods is both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

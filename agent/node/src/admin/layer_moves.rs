@@ -1,13 +1,14 @@
 //! Serves the steps and the data streams with which the leader carries a Compose service's files to another node.
 
-use super::volume_moves::{Response, on_thread, read_body, stream_pass};
+use super::volume_moves::{on_thread, read_body, stream_pass};
+use crate::serve::{Response, Serve as _};
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Deserialize;
 use skiff_compose_proto::kept_files::{Found, LayerId, Step};
 use skiff_pods::LayerMoves;
+use skiff_routes::agent::volumes as routes;
 use std::sync::Arc;
 
 type Moves = State<Arc<LayerMoves>>;
@@ -20,9 +21,11 @@ struct Pass {
 
 pub(super) fn routes(moves: Arc<LayerMoves>) -> Router {
     Router::new()
-        .route("/layers", post(step))
-        .route("/layers/{namespace}/{key}/{pod}", get(send).post(receive))
-        .route("/layers/{namespace}/{key}/{pod}/{heir}", get(send).post(receive))
+        .json(&routes::LAYER_STEP, step)
+        .serve(&routes::SEND_LAYER, send)
+        .serve(&routes::RECEIVE_LAYER, receive)
+        .serve(&routes::SEND_LAST_LAYER, send)
+        .serve(&routes::RECEIVE_LAST_LAYER, receive)
         .with_state(moves)
 }
 

@@ -18,15 +18,15 @@ mod volumes;
 
 use crate::dataplane::DataPlane;
 use crate::link::Link;
+use crate::serve::Serve as _;
 use axum::extract::State;
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
 use http::StatusCode;
 use skiff_ceph::NodeStorage;
-use skiff_client::cluster_id::SURVEY_PATH;
 use skiff_daemon::debug;
 use skiff_pods::PodManager;
+use skiff_routes::agent;
 use skiff_routes::debug::{DebugRequest, ProcessReport};
 use std::path::Path;
 use std::sync::Arc;
@@ -41,8 +41,7 @@ pub(crate) fn routes(
     let replicated = replicated::ReplicatedVolumes::new(storage.clone(), pods);
     let backups = volumes::routes(data_dir, pods, replicated.clone(), link.clone());
     let reboot = reboot::routes(link.clone());
-    let survey = get(async move || Json(link.describe_servers().await));
-    let debug = post(handle_debug).with_state(dataplane.clone());
+    let debug = Router::new().serve(&agent::DEBUG, handle_debug).with_state(dataplane.clone());
 
     upgrade::router(dataplane)
         .merge(backups)
@@ -52,8 +51,8 @@ pub(crate) fn routes(
         .merge(replicated_moves::routes(data_dir, replicated, pods.volume_moves()))
         .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))
         .merge(storage::routes(storage, pods.volume_moves()))
-        .route(SURVEY_PATH, survey)
-        .route("/debug", debug)
+        .merge(debug)
+        .serve(&agent::SERVERS, async move || Json(link.describe_servers().await))
 }
 
 /// Applies a debug request to the agent and to the data plane process.

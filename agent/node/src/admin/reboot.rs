@@ -3,11 +3,11 @@
 use super::sole_node::{self, systemctl};
 use super::{reboot_busy, reboot_kernel};
 use crate::link::Link;
+use crate::serve::Serve as _;
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use http::StatusCode;
-use skiff_json::{Value, json};
+use skiff_routes::agent::{REBOOT, REBOOT_STATUS, RebootStatus};
 use std::time::{Duration, SystemTime};
 use tokio::task::spawn_blocking;
 
@@ -22,7 +22,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 type Rejection = (StatusCode, String);
 
 pub(super) fn routes(link: Link) -> Router {
-    Router::new().route("/reboot", get(status)).route("/reboot/{boot_id}", post(reboot)).with_state(link)
+    Router::new().serve(&REBOOT_STATUS, status).serve(&REBOOT, reboot).with_state(link)
 }
 
 fn failed(error: impl std::fmt::Display) -> Rejection {
@@ -56,16 +56,15 @@ fn is_needed() -> Result<bool, Rejection> {
         || reboot_kernel::has_newer("/".as_ref(), &read(KERNEL_RELEASE)?, booted_at()?))
 }
 
-async fn status() -> Result<Json<Value>, Rejection> {
+async fn status() -> Result<Json<RebootStatus>, Rejection> {
     let is_needed = spawn_blocking(is_needed).await.map_err(failed)??;
     let obstacle = sole_node::check().await.err().map(|obstacle| obstacle.to_string());
     let busy = busy().await?;
     let boot_id = read(BOOT_ID)?;
 
-    Ok(Json(json!({"bootId": boot_id, "isNeeded": is_needed, "obstacle": obstacle, "busy": busy, "keepsPods": true})))
+    Ok(Json(RebootStatus { boot_id, is_needed, obstacle, busy, keeps_pods: true }))
 }
 
-/// A request names the boot that it ends, so a late or repeated one cannot end the next.
 async fn reboot(State(link): State<Link>, Path(requested): Path<String>) -> Result<(), Rejection> {
     if requested != read(BOOT_ID)? {
         return Err((StatusCode::PRECONDITION_FAILED, "the machine has rebooted since the request".into()));

@@ -1,15 +1,16 @@
 //! Reads and fills replicated volumes for backups, restores and moves.
 
 use super::backup_pause;
-use super::volume_moves::{Response, on_thread};
+use super::volume_moves::on_thread;
+use crate::serve::{Response, Serve as _};
 use anyhow::Context as _;
 use axum::extract::State;
-use axum::routing::post;
 use axum::{Json, Router};
 use parking_lot::Mutex;
 use skiff_ceph::{NodeStorage, Snapshot};
 use skiff_json::{Value, json};
 use skiff_pods::{Key, PodDirectory, PodManager, VolumeRestores};
+use skiff_routes::agent::volumes::REPLICATED;
 use skiff_storage::volume_moves::{Amount, MovedVolume};
 use skiff_storage::volume_restores::{ReplicatedAction, ReplicatedRequest};
 use skiff_tree::WRITE_DURATION_MAX;
@@ -40,7 +41,7 @@ pub struct Moment {
 }
 
 pub fn routes(volumes: Arc<ReplicatedVolumes>) -> Router {
-    Router::new().route("/volumes/replicated", post(handle)).with_state(volumes)
+    Router::new().json(&REPLICATED, handle).with_state(volumes)
 }
 
 async fn handle(

@@ -6,14 +6,15 @@
 //! has ended.
 
 use super::replicated::{ReplicatedVolumes, explain_full};
-use super::volume_moves::{Response, on_thread, read_body, stream_pass};
+use super::volume_moves::{on_thread, read_body, stream_pass};
+use crate::serve::{Response, Serve as _};
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use axum::extract::{Path as UrlPath, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use parking_lot::{Mutex, MutexGuard};
 use skiff_pods::{MoveEffect, MoveRecord, MoveState, VolumeMoves};
+use skiff_routes::agent::volumes as routes;
 use skiff_storage::local_volumes::is_directory_name;
 use skiff_storage::volume_moves::{MovedVolume, Step, StepRequest};
 use skiff_tree::{Receiver, Sender};
@@ -49,15 +50,15 @@ enum Role {
 }
 
 type Moves = State<Arc<ReplicatedMoves>>;
-/// The move's ID, the image, whether this is the last pass, and a current store revision.
-type Pass = UrlPath<(u64, String, bool, u64)>;
+type Pass = UrlPath<routes::ImagePass>;
 
 pub fn routes(data_dir: &Path, volumes: Arc<ReplicatedVolumes>, local: Arc<VolumeMoves>) -> Router {
     let moves =
         ReplicatedMoves { volumes_dir: data_dir.join("agent/volumes"), volumes, local, sessions: Mutex::default() };
     Router::new()
-        .route("/replicated/moves", post(step))
-        .route("/replicated/moves/{id}/{image}/{is_last}/{revision}", get(send).post(receive))
+        .json(&routes::IMAGE_STEP, step)
+        .serve(&routes::SEND_IMAGE, send)
+        .serve(&routes::RECEIVE_IMAGE, receive)
         .with_state(Arc::new(moves))
 }
 

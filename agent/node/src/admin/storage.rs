@@ -1,12 +1,13 @@
 //! The routes through which servers configure and observe replicated storage.
 
-use super::volume_moves::Response;
+use crate::serve::{Response, Serve as _};
 use axum::extract::State;
-use axum::routing::post;
 use axum::{Json, Router};
 use http::StatusCode;
 use skiff_ceph::NodeStorage;
 use skiff_pods::VolumeMoves;
+use skiff_routes::agent::storage as routes;
+use skiff_routes::agent::volumes::{REPLICATED_TRASH, REPLICATED_UNDELETE};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -21,41 +22,23 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
 
     let avoid = async |storage: Storage, Json(address)| {
         storage.avoid_monitor(address);
-        Json(())
+        Ok(Json(()))
     };
 
     Router::new()
-        .route("/storage/survey", post(survey))
-        .route("/storage/clock", post(clock))
-        .route("/storage/sync", post(async |storage: Storage, Json(request)| respond(storage.sync(request))))
-        .route("/storage/observe", post(async |storage: Storage| respond(storage.observe().await)))
-        .route(
-            "/storage/command",
-            post(async |storage: Storage, Json(commands)| respond(storage.command(commands).await)),
-        )
-        .route("/volumes/replicated-trash", post(async |storage: Storage| respond(storage.trash().await)))
-        .route(
-            "/volumes/replicated-undelete",
-            post(async |storage: Storage, id: Json<String>| respond(storage.undelete(&id).await)),
-        )
-        .route(
-            "/storage/measure",
-            post(async |storage: Storage, Json(request)| respond(storage.measure(request).await)),
-        )
-        .route(
-            "/storage/take-out",
-            post(async |storage: Storage, osd: Json<String>| respond(storage.take_out(&osd).await)),
-        )
-        .route(
-            "/storage/withdraw",
-            post(async |storage: Storage, node: Json<String>| respond(storage.withdraw(&node).await)),
-        )
-        .route("/storage/avoid", post(avoid))
-        .route("/storage/mark-down", post(mark_down))
-        .route(
-            "/storage/revoke",
-            post(async |storage: Storage, node: Json<String>| respond(storage.revoke(&node).await)),
-        )
+        .json(&routes::SURVEY, survey)
+        .serve(&routes::CLOCK, clock)
+        .json(&routes::SYNC, async |storage: Storage, Json(request)| respond(storage.sync(request)))
+        .serve(&routes::OBSERVE, async |storage: Storage| respond(storage.observe().await))
+        .json(&routes::COMMAND, async |storage: Storage, Json(commands)| respond(storage.command(commands).await))
+        .json(&routes::MEASURE, async |storage: Storage, Json(request)| respond(storage.measure(request).await))
+        .json(&routes::AVOID, avoid)
+        .json(&routes::TAKE_OUT, async |storage: Storage, osd: Json<String>| respond(storage.take_out(&osd).await))
+        .json(&routes::MARK_DOWN, mark_down)
+        .json(&routes::REVOKE, async |storage: Storage, node: Json<String>| respond(storage.revoke(&node).await))
+        .json(&routes::WITHDRAW, async |storage: Storage, node: Json<String>| respond(storage.withdraw(&node).await))
+        .serve(&REPLICATED_TRASH, async |storage: Storage| respond(storage.trash().await))
+        .json(&REPLICATED_UNDELETE, async |storage: Storage, id: Json<String>| respond(storage.undelete(&id).await))
         .with_state(storage)
 }
 

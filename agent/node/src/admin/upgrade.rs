@@ -1,16 +1,17 @@
 //! Serves a node's part of `skiff upgrade`, and adds the agent's health to the machine's status.
 
 use crate::dataplane::DataPlane;
+use crate::serve::Serve as _;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::{Json, Router};
 use http::StatusCode;
 use skiff_daemon::upgrade;
+use skiff_routes::agent::UPGRADE;
 use skiff_routes::upgrade::MachineStatus;
 
-/// The routes under `/upgrade`.
 pub(crate) fn router(dataplane: DataPlane) -> Router {
-    Router::new().route("/upgrade/{*action}", axum::routing::post(handle)).with_state(dataplane)
+    Router::new().serve(&UPGRADE, handle).with_state(dataplane)
 }
 
 async fn handle(

@@ -1,12 +1,13 @@
 //! Serves a node's part of `skiff volume`: sizes, the trash, and the steps and data streams of moves and restores.
 
+use crate::serve::{Response, Serve as _};
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::TryStreamExt as _;
 use http::StatusCode;
 use skiff_pods::{VolumeMoves, VolumeRestores};
+use skiff_routes::agent::volumes as routes;
 use skiff_storage::volume_moves::{StepRequest, Survey};
 use skiff_storage::volume_restores::{RestoreRequest, RestoreStatus};
 use std::io::{self, BufReader, BufWriter, Read as _};
@@ -19,21 +20,20 @@ const DRAIN_BYTES_MAX: u64 = 256 << 20;
 
 type Moves = State<Arc<VolumeMoves>>;
 type Restores = State<Arc<VolumeRestores>>;
-/// The move's ID, the volume's directory, and whether this is the last pass.
-type Pass = Path<(u64, String, bool)>;
-pub(super) type Response<T> = Result<T, (StatusCode, String)>;
+type Pass = Path<routes::Pass>;
 
 pub fn routes(moves: Arc<VolumeMoves>, restores: Arc<VolumeRestores>) -> Router {
     let restores = Router::new()
-        .route("/volumes/restore", post(restore))
-        .route("/volumes/folder", post(restore_folder))
-        .route("/restores/{copy}", post(upload))
+        .json(&routes::RESTORE, restore)
+        .json(&routes::FOLDER, restore_folder)
+        .serve(&routes::UPLOAD, upload)
         .with_state(restores);
     Router::new()
-        .route("/volumes/survey", post(survey))
-        .route("/volumes/undelete", post(undelete))
-        .route("/moves", post(step))
-        .route("/moves/{id}/{directory}/{is_last}", get(send).post(receive))
+        .json(&routes::SURVEY, survey)
+        .json(&routes::UNDELETE, undelete)
+        .json(&routes::STEP, step)
+        .serve(&routes::SEND, send)
+        .serve(&routes::RECEIVE, receive)
         .with_state(moves)
         .merge(restores)
 }

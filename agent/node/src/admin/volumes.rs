@@ -2,19 +2,20 @@
 
 use super::backup_file::FileCopy;
 use super::replicated::ReplicatedVolumes;
-use super::volume_moves::{Response, on_thread};
+use super::volume_moves::on_thread;
 use super::{backup_mounts, backup_pause};
 use crate::link::Link;
+use crate::serve::{Response, Serve as _};
 use anyhow::Context as _;
 use axum::body::Body;
 use axum::extract::{Path as UrlPath, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use skiff_compose_proto::folders::Folder;
 use skiff_pods::{Key, LocalFolders, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
 use skiff_restic::remote::{Connection, Job};
 use skiff_restic::{INCONSISTENT, Password, Repository, Saved};
+use skiff_routes::agent::volumes as routes;
 use skiff_storage::local_volumes::is_directory_name;
 use skiff_tree::{Check, Pass, Pause};
 use std::io::{self, BufWriter, Write};
@@ -40,9 +41,6 @@ struct Volumes {
     abandoned: CancellationToken,
 }
 
-/// `GET /volumes/DIRECTORY/NAMESPACE/CLAIM` returns the volume's archive. Its last line is a JSON `Result`: whether the
-/// copy is consistent, or why it failed. The routes below `/repository` serve incremental backups. A folder's
-/// ID can stand for a directory.
 pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolumes>, link: Link) -> Router {
     let volumes = Volumes {
         dir: data_dir.join("agent/volumes"),
@@ -54,17 +52,17 @@ pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolu
         abandoned: CancellationToken::new(),
     };
     Router::new()
-        .route("/volumes/{directory}/{namespace}/{claim}", get(archive))
-        .route("/replicated/archive/{image}/{namespace}/{claim}", get(archive_replicated))
-        .route("/folders/states", post(folder_states))
-        .route("/repository/password", post(password))
-        .route("/repository/job", post(job))
+        .serve(&routes::ARCHIVE, archive)
+        .serve(&routes::ARCHIVE_IMAGE, archive_replicated)
+        .json(&routes::FOLDER_STATES, folder_states)
+        .json(&routes::PASSWORD, password)
+        .serve(&routes::REPOSITORY_JOB, job)
         .with_state(volumes)
 }
 
 async fn archive(
     State(volumes): State<Volumes>,
-    UrlPath((directory, namespace, claim)): UrlPath<(String, String, String)>,
+    UrlPath((directory, namespace, claim)): UrlPath<routes::Archive>,
 ) -> Body {
     stream_archive(volumes, directory, move |volumes, directory, output| {
         volumes.pack(directory, (namespace, claim), output)
@@ -73,7 +71,7 @@ async fn archive(
 
 async fn archive_replicated(
     State(volumes): State<Volumes>,
-    UrlPath((image, namespace, claim)): UrlPath<(String, String, String)>,
+    UrlPath((image, namespace, claim)): UrlPath<routes::Archive>,
 ) -> Body {
     stream_archive(volumes, image, move |volumes, image, output| {
         volumes.read_snapshot(image, &(namespace, claim), false, |list, is_consistent| {
@@ -127,9 +125,10 @@ async fn folder_states(
     states.await.map(Json)
 }
 
-async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> Response<Json<Password>> {
+async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> Response<Json<String>> {
     let secret = volumes.dir.with_file_name("backup.key");
-    on_thread(move || Password::derive(&secret, &scope).with_context(|| secret.display().to_string())).await.map(Json)
+    let derived = on_thread(move || Password::derive(&secret, &scope).with_context(|| secret.display().to_string()));
+    derived.await.map(|password| Json(password.0))
 }
 
 async fn job(State(mut volumes): State<Volumes>, body: Body) -> Body {

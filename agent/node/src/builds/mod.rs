@@ -3,17 +3,18 @@
 mod base_images;
 
 use crate::context::Agent;
+use crate::serve::Serve as _;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Path;
-use axum::routing::{get, post};
 use futures_util::TryStreamExt as _;
 use serde::Deserialize;
 use skiff_build::Sandbox;
 use skiff_context::frames::{self, Frame, Receiver, Sender};
 use skiff_context::messages::{BaseImage, Event, Message};
 use skiff_pods::{BuildCache, BuildPod, BuildPods};
+use skiff_routes::agent::{BUILD, CAN_BUILD};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -38,7 +39,6 @@ struct Build {
     to_server: Sender,
 }
 
-/// A `GET` tells a server that this node can build.
 pub fn routes(agent: &'static Agent, pods: BuildPods) -> Router {
     let start = move |Path(target): Path<Target>, body: Body| async move {
         let input = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
@@ -47,9 +47,7 @@ pub fn routes(agent: &'static Agent, pods: BuildPods) -> Router {
         tokio::spawn(Build { agent, pods, target, to_server }.serve(Receiver::new(Box::new(input))));
         Body::from_stream(output)
     };
-    Router::new()
-        .route("/builds", get(async || ()))
-        .route("/builds/{namespace}/{namespace_uid}/{pod}/{pod_uid}", post(start))
+    Router::new().serve(&CAN_BUILD, async || ()).serve(&BUILD, start)
 }
 
 impl Build {

@@ -1,16 +1,17 @@
 //! Serves the ports that programs of this machine hold, which a deploy must not publish.
 
 use crate::context::Agent;
-use axum::routing::get;
+use crate::serve::Serve as _;
 use axum::{Json, Router};
 use http::StatusCode;
+use skiff_routes::agent::kubelet::LISTENERS;
 use skiff_routing::Socket;
 use std::net::{Ipv6Addr, SocketAddr};
 
 type Sockets = Vec<(&'static str, SocketAddr)>;
 
 pub fn route(agent: &'static Agent) -> Router {
-    Router::new().route("/listeners", get(move || list(agent)))
+    Router::new().serve(&LISTENERS, move || list(agent))
 }
 
 async fn list(agent: &Agent) -> Result<Json<Sockets>, (StatusCode, String)> {

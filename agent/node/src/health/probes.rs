@@ -1,13 +1,15 @@
 //! Connects to addresses of the cluster for a server. It sends no request, so nothing reaches a pod.
 
 use crate::network::placement::is_foreign;
+use crate::serve::Serve as _;
 use axum::{Json, Router, routing::post};
 use futures_util::future::join_all;
 use rustls::AlertDescription::AccessDenied;
 use rustls::client::verify_server_name;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
-use skiff_health::probe::{NO_CERTIFICATE, NODE_PATH, Outcome, PROBES_MAX, Probe, TIMEOUT};
+use skiff_health::probe::{NO_CERTIFICATE, Outcome, PROBES_MAX, Probe, TIMEOUT};
+use skiff_routes::agent::PROBES;
 use skiff_tls::trust::ServerTrust;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 pub fn routes() -> Router {
-    Router::new().route(NODE_PATH, post(run_all))
+    Router::new().serve(&PROBES, run_all)
 }
 
 async fn run_all(Json(probes): Json<Vec<Probe>>) -> Json<Vec<Outcome>> {

@@ -12,8 +12,8 @@ mod usage;
 pub use usage::{Sample, workload_name};
 
 use crate::context::Agent;
+use crate::serve::Serve as _;
 use axum::extract::State;
-use axum::routing::post;
 use axum::{Json, Router};
 use frame::Frame;
 use http::StatusCode;
@@ -21,7 +21,8 @@ use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::process::Role;
 use skiff_health::process_monitor::Usage;
 use skiff_ingress::Reading;
-use skiff_routes::history::{Coverage, MINUTE, NODE_PATH, NodeQuery, NodeReport};
+use skiff_routes::agent::kubelet::HISTORY;
+use skiff_routes::history::{Coverage, MINUTE, NodeQuery, NodeReport};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -120,7 +121,7 @@ impl History {
 
     /// The route for servers, which authorize each query.
     pub fn route(self: Arc<Self>) -> Router {
-        Router::new().route(NODE_PATH, post(respond)).with_state(self)
+        Router::new().json(&HISTORY, respond).with_state(self)
     }
 }
 

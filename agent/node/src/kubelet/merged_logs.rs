@@ -1,16 +1,17 @@
 //! Serves the merged logs of a namespace's present and deleted pods to servers, which authorize each pod.
 
+use crate::serve::Serve as _;
 use axum::body::Body;
 use axum::extract::State;
-use axum::routing::post;
 use axum::{Json, Router};
 use http::StatusCode;
-use skiff_logs::{NODE_PATH, NodeQuery};
+use skiff_logs::NodeQuery;
 use skiff_pods::MergedLogs;
+use skiff_routes::agent::kubelet::LOGS;
 use tokio_stream::wrappers::ReceiverStream;
 
 pub fn route(logs: MergedLogs) -> Router {
-    Router::new().route(NODE_PATH, post(stream)).with_state(logs)
+    Router::new().serve(&LOGS, stream).with_state(logs)
 }
 
 async fn stream(State(logs): State<MergedLogs>, Json(query): Json<NodeQuery>) -> Result<Body, (StatusCode, String)> {

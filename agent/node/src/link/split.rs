@@ -7,7 +7,7 @@ use super::Link;
 use crate::membership::cluster_pin::{CHOICE_FILE, ClusterPin, Survey};
 use skiff_client::cluster_id::{self, ID_HEADER, ServerCluster};
 use skiff_daemon::tasks::TaskResult;
-use skiff_json::{Value, json};
+use skiff_routes::agent::ReachedServers;
 use skiff_runtime::durable;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -59,12 +59,12 @@ impl Link {
     }
 
     /// Reports the servers that this node reaches, for `skiff recover`.
-    pub async fn describe_servers(&self) -> Value {
+    pub async fn describe_servers(&self) -> ReachedServers {
         let survey = self.survey().await;
-        let reachable: Vec<_> = survey.keys().collect();
-        let serving: Vec<_> = survey.keys().filter(|address| survey[*address].has_quorum).collect();
+        let reachable = survey.keys().cloned().collect();
+        let serving = survey.keys().filter(|address| survey[*address].has_quorum).cloned().collect();
         let revision = self.inner.tables.borrow().desired.revision;
-        json!({"revision": revision, "reachable": reachable, "serving": serving})
+        ReachedServers { revision, reachable, serving }
     }
 
     pub async fn watch_for_split(self) -> TaskResult {

@@ -5,17 +5,18 @@
 
 use super::images::ClusterImages;
 use crate::context::Agent;
+use crate::serve::Serve as _;
 use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;
 use axum::response::Response;
-use axum::routing::post;
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
 use skiff_images::transfer;
 use skiff_oci::destination::on_behalf_of;
 use skiff_pods::ImageSource as _;
+use skiff_routes::agent::DOWNLOAD_IMAGE;
 use skiff_routes::images::Download;
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::{Credentials, Digest, ImageCopy, ImageName, architecture};
@@ -26,7 +27,7 @@ pub fn routes(agent: &'static Agent) -> Router {
     let handle = move |body: Bytes| async move {
         download(agent, &body).await.map_err(|error| (StatusCode::CONFLICT, error.to_string()))
     };
-    Router::new().route(Download::PATH, post(handle))
+    Router::new().serve(&DOWNLOAD_IMAGE, handle)
 }
 
 async fn download(agent: &'static Agent, body: &[u8]) -> anyhow::Result<Response> {

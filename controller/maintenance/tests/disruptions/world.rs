@@ -8,7 +8,8 @@ use crate::machines::{Flaw, Machines, State};
 use crate::operator::{Command, Verb, text};
 use skiff_base::quorum::Voter;
 use skiff_json::json;
-use skiff_maintenance::{Agent, Effect, Failure, Observations, Record, Requester, Response, Results, Work, World};
+use skiff_maintenance::{Effect, Failure, Observations, Record, Requester, Response, Results, Work, World};
+use skiff_routes::agent::RebootStatus;
 use skiff_routes::operations::{self, Request, Start, VolumeMove};
 use skiff_routes::reboot::{Selection, Step};
 use skiff_routes::upgrade::{Action, MachineStatus};
@@ -155,12 +156,12 @@ impl Cluster {
     fn observe(&mut self) {
         let second = self.api.second;
         for (name, machine) in &self.machines.by_name {
-            let agent = Agent {
+            let agent = RebootStatus {
                 boot_id: self.machines.boot_id(name),
                 is_needed: machine.boots == 0,
                 busy: (second < machine.busy_until).then(|| "apt is running".into()),
                 keeps_pods: true,
-                ..Agent::default()
+                ..RebootStatus::default()
             };
             self.seen.agents.insert(name.clone(), machine.down_until.map_or(Ok(agent), |_| Err("it is down".into())));
         }

@@ -10,6 +10,7 @@ use http::{Request, StatusCode};
 use skiff_api::status::Status;
 use skiff_daemon::debug;
 use skiff_routes::MachineKind;
+use skiff_routes::agent;
 use skiff_routes::debug::{DebugRequest, LIST, MachineReport, ProcessReport, QUERY};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -66,9 +67,7 @@ async fn query(
             .await?
             .into_response()
     } else {
-        let body = Body::from(skiff_json::to_vec(request).map_err(Status::internal_error)?);
-        let request = Request::post("/debug").header(CONTENT_TYPE, "application/json").body(body);
-        tunnel::request(server, name, request.map_err(Status::internal_error)?).await?
+        tunnel::request(server, name, &agent::DEBUG, request).await?
     };
 
     let bad_gateway = |message: String| Status::failure(502, "BadGateway", message);

@@ -13,6 +13,7 @@ use futures_util::TryStreamExt as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_apiserver::Select;
 use skiff_backup::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy, Writer};
+use skiff_routes::agent::volumes::{ARCHIVE, ARCHIVE_IMAGE};
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::replicated::image_of;
 use std::collections::BTreeMap;
@@ -279,9 +280,11 @@ fn copy_volume(
 }
 
 async fn request_volume(server: Arc<ServerState>, node: String, volume: Volume) -> anyhow::Result<Body> {
-    let route = if volume.is_replicated() { "/replicated/archive" } else { "/volumes" };
-    let path = format!("{route}/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
-    let request = tunnel::request(&server, &node, http::Request::get(path).body(Body::empty())?);
+    let route = if volume.is_replicated() { &ARCHIVE_IMAGE } else { &ARCHIVE };
+    let (namespace, claim) = volume.claim.as_deref().and_then(|claim| claim.split_once('/')).unwrap_or(("-", "-"));
+    let route = route.at((volume.directory.clone(), namespace.to_owned(), claim.to_owned()));
+
+    let request = tunnel::request(&server, &node, &route, &());
     let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("the node did not respond")??;
     if !response.status().is_success() {
         bail!("the node responded with {}", response.status());

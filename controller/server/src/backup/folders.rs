@@ -15,6 +15,7 @@ use skiff_compose_proto::annotations::SERVICE_LABEL;
 use skiff_compose_proto::folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
+use skiff_routes::agent::volumes::FOLDER_STATES;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,7 +198,7 @@ async fn query_nodes(server: &ServerState, records: &Records) -> BTreeMap<String
     let mut queries = Vec::new();
     for (name, folders) in by_node {
         queries.push(async move {
-            let query = node::call::<Vec<State>>(server, name, "/folders/states", &folders);
+            let query = node::call(server, name, &FOLDER_STATES, &folders);
             let states = tokio::time::timeout(NODE_TIMEOUT, query).await.context("timed out").flatten();
             let states = states.inspect_err(|error| tracing::debug!(node = name, "cannot query folders: {error:#}"));
             Vec::from_iter(folders.iter().map(|folder| folder.id()).zip(states.unwrap_or_default()))

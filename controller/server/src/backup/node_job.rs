@@ -9,6 +9,7 @@ use axum::body::Body;
 use futures_util::StreamExt as _;
 use skiff_restic::remote::{Connection, Job};
 use skiff_restic::{Password, Saved, Storage};
+use skiff_routes::agent::volumes::{PASSWORD, REPOSITORY_JOB};
 use std::io::{self, BufWriter};
 use std::sync::Arc;
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
@@ -21,7 +22,7 @@ pub(super) fn password(server: &Arc<ServerState>, node: &str, scope: &str) -> an
     let server = server.clone();
     let node = node.to_owned();
     let scope = scope.to_owned();
-    wait(async move { node::call(&server, &node, "/repository/password", &scope).await })?
+    wait(async move { node::call(&server, &node, &PASSWORD, &scope).await })?.map(Password)
 }
 
 /// Gets a password from a node, or else derives it from this server's secret.
@@ -72,8 +73,7 @@ async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream, budge
     let body = Body::from_stream(ReaderStream::with_capacity(body, PIPE_BYTES));
 
     let receive = async {
-        let request = http::Request::post("/repository/job").body(body)?;
-        let mut chunks = node::send(&server, &node, request).await?.into_data_stream();
+        let mut chunks = node::upload(&server, &node, &REPOSITORY_JOB, body).await?.into_data_stream();
         while let Some(chunk) = tokio::time::timeout(STALL_MAX, chunks.next()).await.context("the node has stalled")? {
             let chunk = chunk?;
             budget.add_received(chunk.len());

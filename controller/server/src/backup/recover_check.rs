@@ -7,23 +7,13 @@ use anyhow::Context as _;
 use axum::body::Body;
 use serde::Deserialize;
 use skiff_api::status::Status;
-use skiff_client::cluster_id::SURVEY_PATH;
+use skiff_routes::agent::{ReachedServers, SERVERS};
 use skiff_store::{KeyRange, RangeRequest};
 use std::time::Duration;
 
 const NODE_KEYS: &str = "/registry/core/nodes/";
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-
-/// A node's response at [`SURVEY_PATH`].
-#[derive(Deserialize)]
-struct Survey {
-    /// The latest revision that the node has received.
-    revision: u64,
-    /// The addresses of the servers that it reaches, and of those among them that have a quorum.
-    reachable: Vec<String>,
-    serving: Vec<String>,
-}
 
 /// Fails if a node sees a server with a quorum. Otherwise returns the warnings to show before the confirmation.
 pub(super) async fn run(server: &ServerState) -> Result<Vec<String>, Status> {
@@ -47,12 +37,16 @@ pub(super) async fn run(server: &ServerState) -> Result<Vec<String>, Status> {
     evaluate(&surveys, &others, server.store.revision()).map_err(|message| Status::failure(409, "Conflict", message))
 }
 
-async fn query(server: &ServerState, node: &str) -> anyhow::Result<Survey> {
-    let response = tunnel::request(server, node, http::Request::get(SURVEY_PATH).body(Body::empty())?).await?;
+async fn query(server: &ServerState, node: &str) -> anyhow::Result<ReachedServers> {
+    let response = tunnel::request(server, node, &SERVERS, &()).await?;
     Ok(skiff_json::from_slice(&axum::body::to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }
 
-fn evaluate(surveys: &[(String, Option<Survey>)], others: &[String], revision: u64) -> Result<Vec<String>, String> {
+fn evaluate(
+    surveys: &[(String, Option<ReachedServers>)],
+    others: &[String],
+    revision: u64,
+) -> Result<Vec<String>, String> {
     let responses = || surveys.iter().filter_map(|(node, survey)| Some((node, survey.as_ref()?)));
     if let Some((node, survey)) = responses().find(|(_, survey)| !survey.serving.is_empty()) {
         return Err(format!(
@@ -98,7 +92,7 @@ mod tests {
     fn recovery_is_rejected_while_a_node_sees_a_quorum() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let survey_of = |revision, reachable, serving| {
-            Some(Survey { revision, reachable: list(reachable), serving: list(serving) })
+            Some(ReachedServers { revision, reachable: list(reachable), serving: list(serving) })
         };
         let check = |survey| evaluate(&[("a1".into(), survey)], &list("s2 s3"), 7).map(|warnings| warnings.concat());
 

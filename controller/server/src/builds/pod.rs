@@ -8,6 +8,8 @@ use axum::body::Body;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, Select, UserInfo};
 use skiff_json::Value;
+use skiff_routes::agent::{BUILD, CAN_BUILD};
+use skiff_routes::{Route, Stream};
 use skiff_types::meta;
 use skiff_view::Key;
 use std::sync::Arc;
@@ -70,7 +72,7 @@ pub struct BuildPod {
     object: Value,
     pub node: String,
     /// Its route in the node's administration API.
-    pub path: String,
+    pub route: Route<Stream, Stream>,
 }
 
 impl<'a> Pods<'a> {
@@ -128,7 +130,7 @@ impl<'a> Pods<'a> {
     }
 
     async fn probe(&self, node: &str) -> anyhow::Result<()> {
-        let request = tunnel::request(self.server, node, http::Request::get("/builds").body(Body::empty())?);
+        let request = tunnel::request(self.server, node, &CAN_BUILD, &());
         let response = tokio::time::timeout(PROBE_TIMEOUT, request).await.context("it does not respond")?;
         ensure!(response.map_err(failed)?.status().is_success(), "its release cannot build, so run `skiff upgrade`");
         Ok(())
@@ -154,9 +156,9 @@ impl<'a> Pods<'a> {
             tried.push(remedy);
         };
 
-        let path =
-            ["/builds", namespace, meta::uid(&self.namespace), meta::name(&object), meta::uid(&object)].join("/");
-        Ok(BuildPod { client: self.as_server.clone(), object, node: node.into(), path })
+        let parameters = [namespace, meta::uid(&self.namespace), meta::name(&object), meta::uid(&object)];
+        let route = BUILD.at(parameters.map(String::from));
+        Ok(BuildPod { client: self.as_server.clone(), object, node: node.into(), route })
     }
 
     async fn wait_until_bound(&self, pod: &BuildPod) -> anyhow::Result<()> {

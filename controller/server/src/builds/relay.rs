@@ -40,7 +40,6 @@ impl Session<'_> {
     pub async fn build_in(&mut self, pod: &BuildPod) -> anyhow::Result<Built> {
         let Session { server, to_client, from_client, start } = self;
         let (to_node, body) = frames::channel();
-        let request = http::Request::post(&pod.path).body(Body::from_stream(body))?;
         let lost = || format!("the node {} was lost during the build; run the command again to use another", pod.node);
 
         let downstream = async {
@@ -53,7 +52,8 @@ impl Session<'_> {
         };
 
         let upstream = async {
-            let response = tunnel::request(server, &pod.node, request).await.map_err(failed)?;
+            let response =
+                tunnel::upload(server, &pod.node, &pod.route, Body::from_stream(body)).await.map_err(failed)?;
             ensure!(response.status().is_success(), "the node {} responded with {}", pod.node, response.status());
             let mut from_node = receiver(response.into_body());
 

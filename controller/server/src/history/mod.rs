@@ -4,6 +4,7 @@ mod merge;
 pub mod problems;
 
 use crate::messaging::router::{Call, Router};
+use crate::messaging::tunnel;
 use axum::body::{Body, to_bytes};
 use futures_util::stream::{self, StreamExt as _};
 use http::header::{CONTENT_TYPE, HOST};
@@ -11,7 +12,8 @@ use http::{Request, StatusCode};
 use merge::Merger;
 use skiff_api::status::Status;
 use skiff_apiserver::{Account, ApiServer, Permission, PermissionCheck};
-use skiff_routes::history::{Filter, InvalidQuery, NODE_PATH, NodeQuery, NodeReport, REPORT, Report};
+use skiff_routes::agent::kubelet::HISTORY;
+use skiff_routes::history::{Filter, InvalidQuery, NodeQuery, NodeReport, REPORT, Report};
 use skiff_types::meta;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -98,9 +100,7 @@ async fn query_node(api: ApiServer, node: String, query: NodeQuery) -> (String, 
 }
 
 async fn exchange(api: &ApiServer, node: &str, query: &NodeQuery) -> Result<NodeReport, Failure> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::to_vec(query).map_err(missing)?)).map_err(missing)?;
-
+    let request = tunnel::encode(&HISTORY.endpoint, query).map_err(|status| missing(status.message))?;
     let response = api.request_node(node, request).await.map_err(|status| missing(status.message))?;
     let status = response.status();
     let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(missing)?;

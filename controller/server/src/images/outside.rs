@@ -17,6 +17,7 @@ use skiff_fleet::NodeApiError;
 use skiff_images::transfer;
 use skiff_json::Value;
 use skiff_proto::fleet as pb;
+use skiff_routes::agent::DOWNLOAD_IMAGE;
 use skiff_routes::images::Download;
 use skiff_runtime::image::{Credentials, Digest, ImageName, NamedManifest};
 use skiff_store::{KeyRange, RangeRequest};
@@ -130,9 +131,8 @@ async fn held_blobs(server: &ServerState, family: &str) -> Result<BTreeSet<Strin
 }
 
 async fn request(server: &ServerState, node: &str, download: &Download) -> Result<Response, NodeApiError> {
-    let body = Body::from(skiff_json::to_vec(download).map_err(rejected)?);
-    let request = Request::post(Download::PATH).body(body).map_err(rejected)?;
-    let response = tunnel::request(server, node, request).await.map_err(|status| rejected(&status.message))?;
+    let response =
+        tunnel::request(server, node, &DOWNLOAD_IMAGE, download).await.map_err(|status| rejected(&status.message))?;
 
     match response.status() {
         StatusCode::OK => Ok(response),

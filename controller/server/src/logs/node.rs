@@ -1,5 +1,6 @@
 //! Reads one node's part of a merged log. A failure becomes a record, and a follower resumes after its last line.
 
+use crate::messaging::tunnel;
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -7,7 +8,8 @@ use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use skiff_apiserver::ApiServer;
-use skiff_logs::{Event, Follow, NODE_PATH, NodeQuery, Record};
+use skiff_logs::{Event, Follow, NodeQuery, Record};
+use skiff_routes::agent::kubelet::LOGS;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -135,10 +137,7 @@ impl NodeReader {
 }
 
 async fn connect(api: &ApiServer, node: &str, query: &NodeQuery) -> Result<BodyDataStream, Failure> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::json!(query).to_string()));
-    let request = request.map_err(|error| Failure::Unavailable(error.to_string()))?;
-
+    let request = tunnel::encode(&LOGS.endpoint, query).map_err(|status| Failure::Unavailable(status.message))?;
     let response = api.request_node(node, request).await.map_err(|status| Failure::Unavailable(status.message))?;
     match response.status() {
         StatusCode::OK => Ok(response.into_body().into_data_stream()),

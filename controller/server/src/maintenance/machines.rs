@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use axum::body::{Body, to_bytes};
 use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
-use skiff_maintenance::Agent;
 use skiff_routes::Route;
+use skiff_routes::agent::{REBOOT, REBOOT_STATUS, RebootStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -18,9 +18,9 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const NODES_AT_ONCE: usize = 64;
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
-async fn call(server: &ServerState, node: &str, request: Request<Body>) -> Result<bytes::Bytes> {
+async fn call<R>(server: &ServerState, node: &str, route: &Route<(), R>) -> Result<bytes::Bytes> {
     let exchange = async {
-        let (head, body) = tunnel::request(server, node, request).await?.into_parts();
+        let (head, body) = tunnel::request(server, node, route, &()).await?.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX).await?;
 
         ensure!(head.status != StatusCode::NOT_FOUND, "its agent runs an older release; run `skiff upgrade`");
@@ -30,12 +30,12 @@ async fn call(server: &ServerState, node: &str, request: Request<Body>) -> Resul
     timeout(NODE_TIMEOUT, exchange).await.ok().context("its agent does not respond")?
 }
 
-async fn agent(server: &ServerState, node: &str) -> Result<Agent> {
-    let body = call(server, node, Request::get("/reboot").body(Body::empty())?).await?;
+async fn agent(server: &ServerState, node: &str) -> Result<RebootStatus> {
+    let body = call(server, node, &REBOOT_STATUS).await?;
     Ok(skiff_json::from_slice(&body)?)
 }
 
-pub async fn agents(server: &ServerState, nodes: Vec<String>) -> BTreeMap<String, Result<Agent, String>> {
+pub async fn agents(server: &ServerState, nodes: Vec<String>) -> BTreeMap<String, Result<RebootStatus, String>> {
     let queries = stream::iter(nodes).map(|node: String| async move {
         let response = agent(server, &node).await.map_err(|error| format!("{error:#}"));
         (node, response)
@@ -44,7 +44,7 @@ pub async fn agents(server: &ServerState, nodes: Vec<String>) -> BTreeMap<String
 }
 
 pub async fn request_reboot(server: &ServerState, node: &str, boot_id: &str) -> Result<()> {
-    call(server, node, Request::post(format!("/reboot/{boot_id}")).body(Body::empty())?).await.map(drop)
+    call(server, node, &REBOOT.at(boot_id)).await.map(drop)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -13,6 +13,7 @@ use skiff_json::Value;
 use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_maintenance::{CallError, Observations, World};
 use skiff_routes::MachineKind;
+use skiff_routes::agent::UPGRADE;
 use skiff_routes::operations::Target;
 use skiff_routes::upgrade::{ACT, Action, MachineAction, MachineStatus, SERVERS, ServerList};
 use std::time::Duration;
@@ -142,8 +143,7 @@ async fn check_health(server: &ServerState, own_status: &MachineStatus) -> Resul
 }
 
 async fn on_node(server: &ServerState, name: &str, action: &Action, body: Body) -> Result<MachineStatus, Status> {
-    let request = Request::post(format!("/upgrade/{action}")).body(body).map_err(Status::internal_error)?;
-    let (head, body) = tunnel::request(server, name, request).await?.into_parts();
+    let (head, body) = tunnel::upload(server, name, &UPGRADE.at(action.to_string()), body).await?.into_parts();
     let body = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await;
     let body = body.map_err(|error| Status::service_unavailable(error.to_string()))?;
     if !head.status.is_success() {

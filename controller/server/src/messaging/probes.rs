@@ -6,7 +6,8 @@ use anyhow::{Context as _, ensure};
 use axum::body::{Body, to_bytes};
 use http::Request;
 use http::header::{CONTENT_TYPE, HOST};
-use skiff_health::probe::{NODE_PATH, Outcome, Probe, TIMEOUT};
+use skiff_health::probe::{Outcome, Probe, TIMEOUT};
+use skiff_routes::agent::PROBES;
 use std::collections::BTreeMap;
 
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
@@ -36,11 +37,8 @@ pub async fn run_batch(server: &ServerState, witnesses: &[String], batch: Vec<Pr
 }
 
 async fn query(server: &ServerState, node: &str, probes: &[Probe]) -> anyhow::Result<Vec<Outcome>> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::to_vec(&probes)?))?;
-
-    let response =
-        tunnel::request(server, node, request).await.map_err(|status| anyhow::anyhow!("{}", status.message))?;
+    let response = tunnel::request(server, node, &PROBES, &probes.to_vec()).await;
+    let response = response.map_err(|status| anyhow::anyhow!(status.message))?;
     ensure!(response.status().is_success(), "it responded with {}", response.status());
     Ok(skiff_json::from_slice(&to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }

@@ -6,12 +6,15 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::Request;
+use http::header::{CONTENT_TYPE, HOST};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use serde::Serialize;
 use skiff_api::status::Status;
 use skiff_csi_controller::Dial;
 use skiff_fleet::{CallError, CallStream, Calls};
 use skiff_proto::fleet as pb;
+use skiff_routes::{Endpoint, Route, Stream};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
@@ -29,8 +32,39 @@ pub fn dial(calls: Arc<Calls>) -> Dial {
     })
 }
 
-/// Sends a request to a node's administration API. Both bodies are streamed.
-pub(crate) async fn request(server: &ServerState, node: &str, request: Request<Body>) -> Result<Response, Status> {
+/// Calls a route of a node's administration API. The response is streamed.
+pub(crate) async fn request<Q: Serialize, R>(
+    server: &ServerState,
+    node: &str,
+    route: &Route<Q, R>,
+    request: &Q,
+) -> Result<Response, Status> {
+    send(server, node, encode(&route.endpoint, request)?).await
+}
+
+/// Like [`request`], for a route whose request is a stream.
+pub(crate) async fn upload<R>(
+    server: &ServerState,
+    node: &str,
+    route: &Route<Stream, R>,
+    body: Body,
+) -> Result<Response, Status> {
+    send(server, node, with_body(&route.endpoint, &route.endpoint.path, body)?).await
+}
+
+/// Builds the HTTP request for one of an agent's routes.
+pub(crate) fn encode(endpoint: &Endpoint, request: &impl Serialize) -> Result<Request<Body>, Status> {
+    let json = skiff_json::to_vec(request).map_err(Status::internal_error)?;
+    let (path, body) = endpoint.encode(json).map_err(Status::internal_error)?;
+    with_body(endpoint, &path, body.into())
+}
+
+fn with_body(endpoint: &Endpoint, path: &str, body: Body) -> Result<Request<Body>, Status> {
+    let head = Request::builder().method(endpoint.method.as_str()).uri(path);
+    head.header(HOST, "node").header(CONTENT_TYPE, "application/json").body(body).map_err(Status::internal_error)
+}
+
+pub(crate) async fn send(server: &ServerState, node: &str, request: Request<Body>) -> Result<Response, Status> {
     let connection = connect(&server.calls, node, pb::call::Kind::Admin(pb::Http {})).await;
     let connection =
         connection.map_err(|error| Status::service_unavailable(format!("{error}; check that its agent is running")))?;

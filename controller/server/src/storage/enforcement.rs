@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use skiff_apiserver::Client;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
+use skiff_routes::agent::storage::{AVOID, TAKE_OUT};
 use skiff_storage::exclusion::{Exclusion, Scope};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub async fn keep_osd_down(server: &ServerState, mut excluded: watch::Receiver<O
         let current = excluded.wait_for(|excluded| excluded.as_ref().is_some_and(is_machine)).await?.clone();
         let Some(Exclusion { node, osd, .. }) = current else { continue };
 
-        let pause = match machines::call_others::<()>(server, &node, "take-out", &json!(osd), 2, |()| Ok(())).await {
+        let pause = match machines::call_others(server, &node, &TAKE_OUT, &osd, 2, Ok).await {
             Ok(()) => TAKE_OUT_INTERVAL,
             Err(error) => {
                 tracing::debug!(node, "the OSD of a faulty machine is not taken out yet: {error:#}");
@@ -58,9 +59,8 @@ pub async fn keep_clients_away(
 }
 
 async fn send_to_all(server: &ServerState, avoided: Option<IpAddr>) {
-    let body = &json!(avoided);
     let calls = machines::node_names(server).into_iter().map(|node| async move {
-        let sent = timeout(AVOID_TIMEOUT, machines::call::<()>(server, &node, "avoid", body)).await;
+        let sent = timeout(AVOID_TIMEOUT, machines::call(server, &node, &AVOID, &avoided)).await;
         if !matches!(sent, Ok(Ok(()))) {
             tracing::debug!(node, ?sent, "a node was not told which monitor to avoid");
         }

@@ -8,6 +8,8 @@ use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_failover::fencing::{LEASE_WITHHELD, REVOKED, annotation, is_lease_revoked};
 use skiff_json::json;
 use skiff_reconcile::{EventNote, NodeLiveness};
+use skiff_routes::Route;
+use skiff_routes::agent::storage::{MARK_DOWN, REVOKE, WITHDRAW};
 use skiff_view::{Key, Resource};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -62,7 +64,7 @@ impl SilentNode {
         let started = Instant::now();
 
         while let Some(osd) = osds.last().filter(|_| started.elapsed() < MARK_DOWN_WITHIN) {
-            match self.call_others("mark-down", &osd.daemon.id, 1).await {
+            match self.call_others(&MARK_DOWN, &osd.daemon.id, 1).await {
                 Ok(()) => {
                     tracing::info!(node = self.name, took = ?started.elapsed(), "marked a silent node's OSD down");
                     osds.pop();
@@ -130,21 +132,21 @@ impl SilentNode {
     }
 
     /// Calls up to `count` other storage machines at once, and succeeds as soon as one of them responds with true.
-    async fn call_others(&self, route: &str, argument: &str, count: usize) -> Result<()> {
+    async fn call_others(&self, route: &Route<String, bool>, argument: &str, count: usize) -> Result<()> {
         let check = |is_done: bool| {
             ensure!(is_done, "Ceph still hears from its node");
             Ok(())
         };
-        machines::call_others(&self.leader.server, &self.name, route, &json!(argument), count, check).await
+        machines::call_others(&self.leader.server, &self.name, route, &argument.to_owned(), count, check).await
     }
 
     async fn revoke(&self) -> Result<()> {
-        let revoked = self.call_others("revoke", &self.name, 2).await;
+        let revoked = self.call_others(&REVOKE, &self.name, 2).await;
 
         // A faulty machine may still reach the part of Ceph that has its lease.
         let server = &self.leader.server;
         if revoked.is_err() && server.view.read().is_excluded_from_storage(&self.name) {
-            machines::call_others(server, &self.name, "withdraw", &json!(self.name), 2, Ok).await?;
+            machines::call_others(server, &self.name, &WITHDRAW, &self.name, 2, Ok).await?;
         }
         revoked
     }

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
+use skiff_routes::agent::storage::MEASURE;
 use skiff_storage::exclusion::Exclusion;
 use skiff_storage::measured::{MeasureRequest, Measurement, TIMEOUT_MS};
 use skiff_storage::spec::{COPIES, Membership, Phase, Spec};
@@ -208,7 +209,7 @@ fn members(server: &ServerState, spec: &Spec) -> Vec<Machine> {
 
 async fn call(server: &ServerState, node: &str, request: MeasureRequest) -> Result<Report> {
     let sent_ms = Timestamp::now().as_millisecond();
-    let response = timeout(CALL_TIMEOUT, machines::call::<Measurement>(server, node, "measure", &json!(request))).await;
+    let response = timeout(CALL_TIMEOUT, machines::call(server, node, &MEASURE, &request)).await;
     let measurement = response.context("it did not respond in time")??;
 
     let clock = ClockOffset::of(&measurement, sent_ms, Timestamp::now().as_millisecond());

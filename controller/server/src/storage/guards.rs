@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, Select, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
+use skiff_routes::agent::storage::OBSERVE;
 use skiff_storage::observed::CephState;
 use skiff_storage::replicated::DRIVER;
 use skiff_storage::spec::{Phase, Spec};
@@ -135,7 +136,7 @@ pub async fn missing_copies(server: &ServerState) -> Result<Option<String>> {
 
 /// Collects what the decision needs, from Ceph and the machines themselves.
 pub async fn observe(server: &ServerState, spec: Spec) -> Maintenance {
-    let observed = timeout(CALL_TIMEOUT, machines::call_any::<CephState>(server, &spec, "observe", &Value::Null)).await;
+    let observed = timeout(CALL_TIMEOUT, machines::call_any(server, &spec, &OBSERVE, &())).await;
     let ceph = observed.context("Ceph did not respond").flatten().map_err(|error| format!("{error:#}"));
     let nodes = machines::sync(server, &spec, CALL_TIMEOUT).await;
 

@@ -6,8 +6,10 @@ use crate::volumes::node;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::{join_all, select_ok};
 use k8s_openapi::api::core::v1::Node;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skiff_json::{Value, json};
+use skiff_routes::Route;
+use skiff_routes::agent::storage as routes;
 use skiff_storage::observed::NodeReport;
 use skiff_storage::request::{Machine, SyncRequest};
 use skiff_storage::spec::{Phase, Spec};
@@ -42,19 +44,23 @@ fn osd_addresses(view: &View, spec: &Spec) -> BTreeMap<String, IpAddr> {
     names.filter_map(|name| Some((name.clone(), internal_ip(view.nodes.get(&Key::new("", name))?)?))).collect()
 }
 
-pub async fn call<T: DeserializeOwned>(server: &ServerState, node: &str, route: &str, body: &Value) -> Result<T> {
-    call_within(CALL_TIMEOUT, server, node, route, body).await
+pub async fn call<Q: Serialize, R: DeserializeOwned>(
+    server: &ServerState,
+    node: &str,
+    route: &Route<Q, R>,
+    request: &Q,
+) -> Result<R> {
+    call_within(CALL_TIMEOUT, server, node, route, request).await
 }
 
-async fn call_within<T: DeserializeOwned>(
+async fn call_within<Q: Serialize, R: DeserializeOwned>(
     limit: Duration,
     server: &ServerState,
     node: &str,
-    route: &str,
-    body: &Value,
-) -> Result<T> {
-    let path = format!("/storage/{route}");
-    let mut response = Box::pin(node::call::<Value>(server, node, &path, body));
+    route: &Route<Q, R>,
+    request: &Q,
+) -> Result<R> {
+    let mut response = Box::pin(node::call(server, node, route, request));
     let started = Instant::now();
 
     loop {
@@ -62,13 +68,18 @@ async fn call_within<T: DeserializeOwned>(
         ensure!(started.elapsed() < limit, "node {node} did not respond within {} s", limit.as_secs());
 
         if let Ok(response) = tokio::time::timeout(POLL_INTERVAL, &mut response).await {
-            return skiff_json::from_value(response?).with_context(|| format!("decoding the response of node {node}"));
+            return response;
         }
     }
 }
 
 /// Calls Ceph through a storage machine.
-pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, route: &str, body: &Value) -> Result<T> {
+pub async fn call_any<Q: Serialize, R: DeserializeOwned>(
+    server: &ServerState,
+    spec: &Spec,
+    route: &Route<Q, R>,
+    request: &Q,
+) -> Result<R> {
     let mut seen = BTreeSet::new();
     let mut nodes: Vec<_> =
         spec.daemons().map(|daemon| &daemon.node).filter(|node| seen.insert(*node) && is_live(server, node)).collect();
@@ -76,7 +87,7 @@ pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, ro
 
     let mut failure = anyhow!("no storage machine sends heartbeats");
     for node in nodes.into_iter().take(MACHINES_TRIED) {
-        match call(server, node, route, body).await {
+        match call(server, node, route, request).await {
             Ok(response) => return Ok(response),
             Err(error) => failure = error,
         }
@@ -85,13 +96,13 @@ pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, ro
 }
 
 /// Calls up to `count` storage machines other than `except` at once, until one response passes `check`.
-pub async fn call_others<T: DeserializeOwned>(
+pub async fn call_others<Q: Serialize, R: DeserializeOwned>(
     server: &ServerState,
     except: &str,
-    route: &str,
-    body: &Value,
+    route: &Route<Q, R>,
+    request: &Q,
     count: usize,
-    check: fn(T) -> Result<()>,
+    check: fn(R) -> Result<()>,
 ) -> Result<()> {
     let view = server.view.read();
     let mut others = Vec::from_iter(view.storage_machines());
@@ -101,7 +112,7 @@ pub async fn call_others<T: DeserializeOwned>(
 
     let mut calls = Vec::new();
     for node in others.iter().take(count) {
-        calls.push(Box::pin(async move { check(call(server, node, route, body).await?) }));
+        calls.push(Box::pin(async move { check(call(server, node, route, request).await?) }));
     }
     select_ok(calls).await.map(drop)
 }
@@ -118,7 +129,7 @@ pub async fn sync(
     let reports = names.iter().map(|node| async {
         let nodes = if spec.has_daemon_on(node) { names.clone() } else { Vec::new() };
         let request = SyncRequest { spec: spec.for_node(node), nodes, addresses: addresses.clone() };
-        let report = call_within(limit, server, node, "sync", &json!(request)).await;
+        let report = call_within(limit, server, node, &routes::SYNC, &request).await;
         (node.clone(), is_live(server, node).then(|| report.map_err(|error| format!("{error:#}"))))
     });
     join_all(reports).await.into_iter().collect()
@@ -130,7 +141,7 @@ pub async fn gather(server: &ServerState, spec: Spec) -> World {
 
     let ceph = match spec.phase {
         Phase::Disabling => Err(anyhow!("replicated storage is being disabled")),
-        _ => call_any(server, &spec, "observe", &Value::Null).await,
+        _ => call_any(server, &spec, &routes::OBSERVE, &()).await,
     };
     let excluded = exclusions::current(&server.view.read());
     World { spec, nodes, ceph: ceph.map_err(|error| format!("{error:#}")), excluded }
@@ -139,10 +150,10 @@ pub async fn gather(server: &ServerState, spec: Spec) -> World {
 pub async fn survey(server: &ServerState, machine: Machine) -> Result<Candidate> {
     let node = &machine.node;
     ensure!(node_names(server).contains(node), "there is no node {node:?}; see `skiff get nodes`");
-    let survey = call(server, node, "survey", &json!(machine.disk)).await?;
+    let survey = call(server, node, &routes::SURVEY, &machine.disk).await?;
 
     let before = UNIX_EPOCH.elapsed()?.as_secs_f64();
-    let node_time: f64 = call(server, node, "clock", &Value::Null).await?;
+    let node_time = call(server, node, &routes::CLOCK, &()).await?;
     let after = UNIX_EPOCH.elapsed()?.as_secs_f64();
 
     Ok(Candidate { machine, survey, skew_seconds: (before - node_time).max(node_time - after).max(0.0) })

@@ -8,6 +8,7 @@ use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
+use skiff_routes::agent::storage::COMMAND;
 use skiff_storage::exclusion::Exclusion;
 use skiff_storage::status::Health;
 use skiff_storage_controller::peering::PeeringWatch;
@@ -78,7 +79,7 @@ impl Peering {
         if !stuck.is_empty() {
             tracing::info!(groups = stuck.join(" "), "replicated storage: restarting the peering of stuck groups");
             let commands: Vec<_> = stuck.iter().map(|name| json!({"prefix": "pg repeer", "pgid": name})).collect();
-            if let Err(error) = machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await {
+            if let Err(error) = machines::call_any(server, &world.spec, &COMMAND, &commands).await {
                 tracing::warn!("replicated storage: cannot restart the peering: {error:#}");
             }
         }
@@ -111,7 +112,7 @@ async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> 
     match step.action {
         Action::Wait => return Ok(BUSY_INTERVAL),
         Action::Store(spec) => stored::store(client, *spec, Some(&version)).await?,
-        Action::Run(commands) => machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await?,
+        Action::Run(commands) => machines::call_any(server, &world.spec, &COMMAND, &commands).await?,
         Action::DeleteSpec => stored::delete(client).await?,
     }
 

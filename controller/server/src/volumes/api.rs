@@ -13,6 +13,8 @@ use skiff_api::status::Status;
 use skiff_apiserver::Client;
 use skiff_json::{Value, json};
 use skiff_maintenance::exclusion::{Activity, Kind};
+use skiff_routes::Endpoint;
+use skiff_routes::agent::volumes as of_agent;
 use skiff_routes::volumes::{self, MoveRequest};
 use skiff_routes::{Empty, Route};
 use skiff_storage::local_volumes::LocalVolume;
@@ -36,13 +38,13 @@ pub(crate) fn routes(router: &mut Router) {
     router.opaque(&volumes::PROBE, async |_| Err(Status::no_such_resource()));
     router.upload(&volumes::UPLOAD, upload);
 
-    router.opaque(&volumes::SURVEY, |call| call_node(call, "/volumes/survey"));
-    router.opaque(&volumes::UNDELETE, |call| call_node(call, "/volumes/undelete"));
-    router.opaque(&volumes::RESTORE, |call| call_node(call, "/volumes/restore"));
-    router.opaque(&volumes::FOLDER, |call| call_node(call, "/volumes/folder"));
-    router.opaque(&volumes::REPLICATED, |call| call_node(call, "/volumes/replicated"));
-    router.opaque(&volumes::REPLICATED_TRASH, |call| call_storage(call, "/volumes/replicated-trash"));
-    router.opaque(&volumes::REPLICATED_UNDELETE, |call| call_storage(call, "/volumes/replicated-undelete"));
+    router.opaque(&volumes::SURVEY, |call| call_node(call, &of_agent::SURVEY.endpoint));
+    router.opaque(&volumes::UNDELETE, |call| call_node(call, &of_agent::UNDELETE.endpoint));
+    router.opaque(&volumes::RESTORE, |call| call_node(call, &of_agent::RESTORE.endpoint));
+    router.opaque(&volumes::FOLDER, |call| call_node(call, &of_agent::FOLDER.endpoint));
+    router.opaque(&volumes::REPLICATED, |call| call_node(call, &of_agent::REPLICATED.endpoint));
+    router.opaque(&volumes::REPLICATED_TRASH, |call| call_storage(call, &of_agent::REPLICATED_TRASH.endpoint));
+    router.opaque(&volumes::REPLICATED_UNDELETE, |call| call_storage(call, &of_agent::REPLICATED_UNDELETE.endpoint));
 }
 
 /// JSON of another shape gets the same status as on the routes that a node serves.
@@ -54,22 +56,22 @@ fn malformed(error: &skiff_json::Error) -> Status {
     }
 }
 
-async fn call_node(call: Call<Value, String>, path: &'static str) -> Result<Value, Status> {
-    node::call(&call.server, &call.parameters, path, &call.request).await.map_err(conflict)
+async fn call_node(call: Call<Value, String>, endpoint: &Endpoint) -> Result<Value, Status> {
+    node::call_opaque(&call.server, &call.parameters, endpoint, &call.request).await.map_err(conflict)
 }
 
-async fn call_storage(Call { server, request, .. }: Call<Value>, path: &'static str) -> Result<Value, Status> {
+async fn call_storage(Call { server, request, .. }: Call<Value>, endpoint: &Endpoint) -> Result<Value, Status> {
     let machine = node::storage_machine(&server, &server.view.read(), "").map_err(conflict)?;
-    node::call(&server, &machine, path, &request).await.map_err(conflict)
+    node::call_opaque(&server, &machine, endpoint, &request).await.map_err(conflict)
 }
 
 async fn upload(call: Call<Body, (String, String)>) -> Result<Reply<Empty>, Status> {
     let user = call.user().name;
     let Call { server, parameters: (node, copy), request: body, .. } = call;
-    let request = Request::post(format!("/restores/{copy}")).body(body).map_err(|error| conflict(error.into()))?;
+    let route = of_agent::UPLOAD.at(copy);
 
     // An older client does not announce its restore.
-    let upload = node::while_alive(&server, &node, node::send(&server, &node, request));
+    let upload = node::while_alive(&server, &node, node::upload(&server, &node, &route, body));
     claims::exclusively(&server, Activity::new(Kind::Restore, [&node]), &user, upload)
         .await
         .map(|_| Reply::json(&Empty {}))
@@ -219,8 +221,8 @@ async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> 
         return Ok(());
     }
 
-    let directories: Vec<_> = moving.volumes.iter().map(|volume| &volume.directory).collect();
-    let source: Survey = node::call(server, &moving.from, "/volumes/survey", &directories).await?;
+    let directories: Vec<_> = moving.volumes.iter().map(|volume| volume.directory.clone()).collect();
+    let source = node::call(server, &moving.from, &of_agent::SURVEY, &directories).await?;
     for volume in &moving.volumes {
         if let Some(problem) = source.problems.get(&volume.directory) {
             bail!("{volume} cannot move: {problem}");
@@ -231,7 +233,7 @@ async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> 
         return Ok(());
     }
 
-    let target: Survey = node::call(server, &moving.to, "/volumes/survey", &json!([])).await?;
+    let target = node::call(server, &moving.to, &of_agent::SURVEY, &Vec::new()).await?;
     let needed: Amount = source.used.into_values().sum();
     ensure!(needed.fits_in(target.spare), "node {} has too little space; free some, or choose another node", moving.to);
     Ok(())

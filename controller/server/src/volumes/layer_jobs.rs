@@ -9,6 +9,7 @@ use skiff_apiserver::{Client, DeleteOptions, UserInfo};
 use skiff_compose_proto::kept_files::{Found, LayerId, Step};
 use skiff_reconcile::moves::destinations;
 use skiff_reconcile::moves::ledger::{Job, Location, Outcome};
+use skiff_routes::agent::volumes as routes;
 use skiff_scheduler::Scheduler;
 use skiff_view::{Key, View};
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl Carrier {
 
     async fn step(&self, node: &str, pod: &str, step: Step) -> anyhow::Result<Found> {
         let id = LayerId { namespace: self.namespace.clone(), key: self.key.clone(), pod: pod.into() };
-        node::call(&self.leader.server, node, "/layers", &(id, step)).await
+        node::call(&self.leader.server, node, &routes::LAYER_STEP, &(id, step)).await
     }
 
     /// Repeats a step until the layer's pod has stopped.
@@ -75,15 +76,15 @@ impl Carrier {
 
     /// Copies one pass. The last one names the pod that gets the files.
     async fn copy(&self, source: &Location, target: &str, heir: Option<&str>) -> anyhow::Result<()> {
-        let server = &self.leader.server;
-        let heir = heir.map(|heir| format!("/{heir}")).unwrap_or_default();
-        let path = format!("/layers/{}/{}/{}{heir}", self.namespace, self.key, source.pod);
-
-        let relay = async {
-            let pass = node::send(server, &source.node, Request::get(&path).body(Body::empty())?).await?;
-            node::send(server, target, Request::post(&path).body(pass)?).await.map(drop)
+        let pass = (self.namespace.clone(), self.key.clone(), source.pod.clone());
+        let (send, receive) = match heir {
+            None => (routes::SEND_LAYER.at(pass.clone()), routes::RECEIVE_LAYER.at(pass)),
+            Some(heir) => {
+                let pass = (pass.0, pass.1, pass.2, heir.to_owned());
+                (routes::SEND_LAST_LAYER.at(pass.clone()), routes::RECEIVE_LAST_LAYER.at(pass))
+            }
         };
-        while_alive(server, &source.node, while_alive(server, target, relay)).await
+        node::relay(&self.leader.server, (&source.node, &send), (target, &receive)).await
     }
 
     async fn begin(&self, source: &Location, target: &str) -> anyhow::Result<()> {

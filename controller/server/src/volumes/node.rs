@@ -4,10 +4,13 @@ use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, anyhow, bail};
 use axum::body::{Body, to_bytes};
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use axum::response::Response;
+use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use skiff_api::status::Status;
+use skiff_routes::agent::volumes as routes;
+use skiff_routes::{Endpoint, Route, Stream};
 use skiff_storage::volume_classes::Class;
 use skiff_storage::volume_moves::{Move, MovedVolume, Step, StepRequest};
 use skiff_view::{Key, View};
@@ -70,16 +73,26 @@ pub fn snapshot_reader(server: &ServerState, view: &View, claim: &Key) -> anyhow
     }
 }
 
-pub async fn call<T: DeserializeOwned>(
+pub async fn call<Q: Serialize, R: DeserializeOwned>(
     server: &ServerState,
     node: &str,
-    path: &str,
-    body: &impl Serialize,
+    route: &Route<Q, R>,
+    request: &Q,
+) -> anyhow::Result<R> {
+    call_opaque(server, node, &route.endpoint, request).await
+}
+
+/// Like [`call`] with other types, for JSON that passes through this server.
+pub async fn call_opaque<T: DeserializeOwned>(
+    server: &ServerState,
+    node: &str,
+    endpoint: &Endpoint,
+    request: &impl Serialize,
 ) -> anyhow::Result<T> {
-    let request =
-        Request::post(path).header(CONTENT_TYPE, "application/json").body(skiff_json::to_vec(body)?.into())?;
+    let request = tunnel::encode(endpoint, request)?;
     let exchange = async {
-        let body = to_bytes(send(server, node, request).await?, RESPONSE_BYTES_MAX).await?;
+        let body = body_of(node, tunnel::send(server, node, request).await).await?;
+        let body = to_bytes(body, RESPONSE_BYTES_MAX).await?;
         skiff_json::from_slice(&body).with_context(|| format!("decoding the response of node {node}"))
     };
     while_alive(server, node, exchange).await
@@ -87,11 +100,11 @@ pub async fn call<T: DeserializeOwned>(
 
 /// Takes a step for each volume of a move. Returns whether no pod on the node uses any of them.
 pub async fn step(server: &ServerState, side: Side, moving: &Move, step: Step) -> anyhow::Result<bool> {
-    let path = if side.is_replicated(moving) { "/replicated/moves" } else { "/moves" };
+    let route = if side.is_replicated(moving) { &routes::IMAGE_STEP } else { &routes::STEP };
     let mut is_unused = true;
     for volume in &moving.volumes {
         let request = StepRequest { id: moving.id, volume: side.volume(moving, volume), step };
-        is_unused &= call::<bool>(server, side.node(moving), path, &request).await?;
+        is_unused &= call(server, side.node(moving), route, &request).await?;
     }
     Ok(is_unused)
 }
@@ -99,23 +112,44 @@ pub async fn step(server: &ServerState, side: Side, moving: &Move, step: Step) -
 /// Copies one pass of each volume. The target has verified and synced it when this returns.
 pub async fn copy(server: &ServerState, moving: &Move, is_last: bool) -> anyhow::Result<()> {
     for volume in &moving.volumes {
-        let path = |side: Side| {
-            let path = format!("/moves/{}/{}/{is_last}", moving.id, side.volume(moving, volume).directory);
-            if side.is_replicated(moving) { format!("/replicated{path}/{}", server.store.revision()) } else { path }
+        let pass = |side: Side| (moving.id, side.volume(moving, volume).directory, is_last);
+        let image_pass =
+            |side: Side| (moving.id, side.volume(moving, volume).directory, is_last, server.store.revision());
+
+        let send = match Side::Source {
+            side if side.is_replicated(moving) => routes::SEND_IMAGE.at(image_pass(side)),
+            side => routes::SEND.at(pass(side)),
         };
-        let relay = async {
-            let pass = send(server, &moving.from, Request::get(path(Side::Source)).body(Body::empty())?).await?;
-            send(server, &moving.to, Request::post(path(Side::Target)).body(pass)?).await.map(drop)
+        let receive = match Side::Target {
+            side if side.is_replicated(moving) => routes::RECEIVE_IMAGE.at(image_pass(side)),
+            side => routes::RECEIVE.at(pass(side)),
         };
 
-        let relayed = while_alive(server, &moving.from, while_alive(server, &moving.to, relay)).await;
+        let relayed = relay(server, (&moving.from, &send), (&moving.to, &receive)).await;
         relayed.with_context(|| format!("copying {volume} from {}", moving.from))?;
     }
     Ok(())
 }
 
-pub async fn send(server: &ServerState, node: &str, request: Request<Body>) -> anyhow::Result<Body> {
-    let response = tunnel::request(server, node, request).await.map_err(|status| anyhow!(status.message))?;
+/// Streams the response of one node to another.
+pub async fn relay(
+    server: &ServerState,
+    (source, send): (&str, &Route<(), Stream>),
+    (target, receive): (&str, &Route<Stream, ()>),
+) -> anyhow::Result<()> {
+    let relay = async {
+        let pass = body_of(source, tunnel::request(server, source, send, &()).await).await?;
+        upload(server, target, receive, pass).await.map(drop)
+    };
+    while_alive(server, source, while_alive(server, target, relay)).await
+}
+
+pub async fn upload<R>(server: &ServerState, node: &str, route: &Route<Stream, R>, body: Body) -> anyhow::Result<Body> {
+    body_of(node, tunnel::upload(server, node, route, body).await).await
+}
+
+async fn body_of(node: &str, response: Result<Response, Status>) -> anyhow::Result<Body> {
+    let response = response.map_err(|status| anyhow!(status.message))?;
 
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),
