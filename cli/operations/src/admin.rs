@@ -17,7 +17,6 @@ pub async fn request<Q: Serialize, R: DeserializeOwned>(
 pub fn explain(error: Error) -> anyhow::Error {
     match error {
         Error::Forbidden(_) => anyhow!("this needs the role cluster-admin"),
-        Error::NotFound(_) => anyhow!("the server runs an older release; run `skiff upgrade`"),
         Error::Conflict(status) => anyhow!(status.message),
         error => error.into(),
     }

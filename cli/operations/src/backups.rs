@@ -13,16 +13,14 @@ pub struct BackupHealth {
 /// `None` if the server's release has no backups, or the user may not see them.
 pub async fn health(api: &Api) -> anyhow::Result<Option<BackupHealth>> {
     let status = match api.request(&STATUS, &()).await {
-        Err(Error::Forbidden(_) | Error::NotFound(_)) => return Ok(None),
+        Err(Error::Forbidden(_) | Error::Unsupported(_)) => return Ok(None),
         status => status?,
     };
     Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem(), volumes: status.volume_lines() }))
 }
 
-/// Explains the response of a release that has no backups.
 pub fn explain(error: Error) -> anyhow::Error {
     match error {
-        Error::NotFound(_) => anyhow::anyhow!("the server's release has no backups; upgrade it"),
         Error::Forbidden(_) => anyhow::Error::from(error).context("backups need the role cluster-admin"),
         _ => error.into(),
     }

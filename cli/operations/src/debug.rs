@@ -16,10 +16,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lists every server and node with its processes, without their logs. This needs no quorum.
 pub async fn machines(api: &Api) -> anyhow::Result<Vec<MachineReport>> {
-    within(REQUEST_TIMEOUT, api.request(&LIST, &())).await.map_err(|error| match error {
-        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
-        error => admin::explain(error),
-    })
+    within(REQUEST_TIMEOUT, api.request(&LIST, &())).await.map_err(admin::explain)
 }
 
 /// Sends `request` to the processes of one server or node.

@@ -7,7 +7,7 @@ use crate::volume_moves::plan::{Group, Plan, Planner, names};
 use crate::whatif::WhatIf;
 use anyhow::ensure;
 use skiff_failover::pod_moves::is_cordoned;
-use skiff_procedures::Refusal;
+use skiff_maintenance::procedures::Refusal;
 use skiff_routes::operations::{DrainRequest, Request, VolumeMove};
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::request::Request as StorageRequest;

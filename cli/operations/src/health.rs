@@ -63,10 +63,7 @@ pub async fn read(api: &Api, part: Part<'_>) -> anyhow::Result<Report> {
         Part::Machine(name) => Filter { machine: name.into(), ..Filter::default() },
     };
 
-    within(REQUEST_TIMEOUT, api.request(&REPORT, &filter)).await.map_err(|error| match error {
-        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
-        error => error.into(),
-    })
+    Ok(within(REQUEST_TIMEOUT, api.request(&REPORT, &filter)).await?)
 }
 
 /// The list, or why it could not be read. In JSON, that is `null`.

@@ -12,10 +12,10 @@ pub async fn read(api: &Api) -> Result<Overview, Error> {
     within(READ_TIMEOUT, api.request(&STATUS, &())).await
 }
 
-/// Fails while machines are being rebooted. An older server has no such runs.
+/// Fails while machines are being rebooted. COMPAT(0.3): those servers have no such runs.
 pub async fn ensure_none(api: &Api) -> anyhow::Result<()> {
     let run = match read(api).await {
-        Err(Error::NotFound(_)) => None,
+        Err(Error::Unsupported(_)) => None,
         overview => overview.context("checking for a reboot in progress")?.run,
     };
 

@@ -33,7 +33,7 @@ impl From<Status> for Pool {
 
 impl Pool {
     pub async fn load(api: &Api) -> anyhow::Result<Pool> {
-        let status = api.request(&STATUS, &()).await.if_found();
+        let status = api.request(&STATUS, &()).await.if_supported();
         Ok(Pool(status.context("reading the status of the replicated storage")?.unwrap_or_default()))
     }
 

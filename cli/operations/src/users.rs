@@ -130,7 +130,7 @@ fn certificate(found: &[CertificateSigningRequest]) -> anyhow::Result<Option<Str
 /// one without a server's kubeconfig.
 pub async fn current_ca(api: &Api) -> anyhow::Result<String> {
     match api.request(&ca::STATUS, &()).await {
-        Err(Error::Forbidden(_) | Error::NotFound(_)) => Ok(api.ca.clone()),
+        Err(Error::Forbidden(_) | Error::Unsupported(_)) => Ok(api.ca.clone()),
         rotation => Ok(rotated(&api.ca, &rotation?)),
     }
 }

@@ -53,12 +53,8 @@ impl ServerFolder {
         let ServerFolder { api, server, backup } = self;
         let file = FileRange { path: backup.location.clone(), offset: 0, length: None };
 
-        let body = match api.request_stream(&STORED_FILE.at(server), &file).await {
-            Err(Error::NotFound(_)) => {
-                bail!("the cluster's release cannot send a backup; run this command on {server}")
-            }
-            body => body.with_context(|| format!("reading {self:?}; if that server is down, use another's backup"))?,
-        };
+        let body = api.request_stream(&STORED_FILE.at(server), &file).await;
+        let body = body.with_context(|| format!("reading {self:?}; if that server is down, use another's backup"))?;
         let content = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
         Ok((backup.bytes, Box::new(SyncIoBridge::new(content))))
     }

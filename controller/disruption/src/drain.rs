@@ -168,7 +168,7 @@ impl Drain {
             return step.wait(pod, hold.predicate());
         }
 
-        let is_reboot = matches!(self.disruption, Disruption::Reboot { .. });
+        let is_reboot = matches!(self.disruption, Disruption::Reboot);
         match &cost.fate {
             Fate::WithNode | Fate::Waits(_) | Fate::Ends | Fate::Blocks(_) => {}
             Fate::Terminating if is_reboot && !self.is_patient => {}

@@ -53,7 +53,7 @@ pub fn cost(view: &View, question: &Question<'_>) -> Cost {
     let pods = estimate.pod_costs();
     let Sandbox { view: mut after, crowded, .. } = estimate.sandbox;
     let key = Key::new("", question.node);
-    if let (Disruption::Reboot { .. }, Some(node)) = (question.disruption, view.nodes.get(&key)) {
+    if let (Disruption::Reboot, Some(node)) = (question.disruption, view.nodes.get(&key)) {
         after.suppose_node(&key, node.clone());
     }
 

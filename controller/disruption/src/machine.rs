@@ -26,7 +26,7 @@ pub(crate) fn quorum(question: &Question<'_>) -> Quorum {
     match question.disruption {
         Disruption::Drain | Disruption::Rebalance | Disruption::VolumeMove => Quorum::Kept,
         Disruption::Removal => quorum::without(question.voters, question.node, Absence::Leaves),
-        Disruption::Reboot { .. } | Disruption::Loss => quorum::without(question.voters, question.node, Absence::Stops),
+        Disruption::Reboot | Disruption::Loss => quorum::without(question.voters, question.node, Absence::Stops),
     }
 }
 

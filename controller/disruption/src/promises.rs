@@ -32,7 +32,7 @@ impl Limits {
 
         match &cost.fate {
             Fate::Blocks(_) => Some(cost.fate.predicate()),
-            Fate::Ends if !matches!(disruption, Disruption::Reboot { .. }) => {
+            Fate::Ends if !matches!(disruption, Disruption::Reboot) => {
                 Some("has no controller that would start it elsewhere; delete it first".into())
             }
             _ if !self.may_lose_scratch && cost.data.contains(&Data::Scratch) => {
@@ -97,7 +97,7 @@ impl Promises {
 
     /// Whether the plan let the pod wait for its machine with its `emptyDir`, although it could move by now.
     pub(crate) fn keeps_in_place(&self, disruption: Disruption, cost: &PodCost) -> bool {
-        disruption == (Disruption::Reboot { keeps_pods: true })
+        disruption == Disruption::Reboot
             && matches!(cost.fate, Fate::Replaced { .. } | Fate::Restarted { .. })
             && self.omits_scratch_loss(cost)
             && self.announced.get(&cost.workload).is_some_and(|worst| worst.interruption == Interruption::Lasting)

@@ -14,10 +14,7 @@ pub enum Disruption {
     /// Every pod leaves the node, and then the machine leaves the cluster.
     Removal,
     /// The pods that can move do so, and the others wait for the machine.
-    Reboot {
-        /// Its agent starts the same pods again. An older one terminates them, so their controllers replace them.
-        keeps_pods: bool,
-    },
+    Reboot,
     /// The machine fails without warning.
     Loss,
     /// A pod moves to a better node, if that loses nothing.

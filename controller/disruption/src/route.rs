@@ -29,7 +29,7 @@ pub(crate) fn route(view: &View, question: &Question<'_>, pod: &Pod, unstartable
 
     match question.disruption {
         Disruption::Drain | Disruption::Removal => in_drain(view, question, pod, unstartable),
-        Disruption::Reboot { keeps_pods } => in_reboot(view, pod, unstartable, keeps_pods),
+        Disruption::Reboot => in_reboot(view, pod, unstartable),
         Disruption::Loss => in_loss(view, pod, unstartable),
         Disruption::Rebalance => in_rebalance(view, pod, unstartable),
         Disruption::VolumeMove => Route::Fixed(with_volume(view, pod, unstartable)),
@@ -40,7 +40,7 @@ pub(crate) fn route(view: &View, question: &Question<'_>, pod: &Pod, unstartable
 pub(crate) fn stranded(disruption: Disruption, obstacle: Obstacle) -> Fate {
     match disruption {
         Disruption::Drain | Disruption::Removal => Fate::Down(obstacle),
-        Disruption::Reboot { .. } | Disruption::Loss => Fate::Waits(obstacle),
+        Disruption::Reboot | Disruption::Loss => Fate::Waits(obstacle),
         Disruption::Rebalance | Disruption::VolumeMove => Fate::Blocks(obstacle),
     }
 }
@@ -81,16 +81,14 @@ fn in_drain(view: &View, question: &Question<'_>, pod: &Pod, unstartable: Option
     })
 }
 
-fn in_reboot(view: &View, pod: &Pod, unstartable: Option<Obstacle>, keeps_pods: bool) -> Route {
+fn in_reboot(view: &View, pod: &Pod, unstartable: Option<Obstacle>) -> Route {
     let runs_once = pod.spec.restart_policy.as_deref() == Some("Never");
 
     Route::Fixed(match (departure(view, pod), unstartable, data_obstacle(view, pod)) {
         _ if is_job(pod) => Fate::Finishes,
-        (_, Some(obstacle), _) if is_healthy(pod) && (obstacle.prevents_restart() || !keeps_pods) => {
-            Fate::Blocks(obstacle)
-        }
+        (_, Some(obstacle), _) if is_healthy(pod) && obstacle.prevents_restart() => Fate::Blocks(obstacle),
         (Departure::WithNode, ..) => Fate::WithNode,
-        (Departure::Stays(Wait::NoController), ..) if runs_once || !keeps_pods => Fate::Ends,
+        (Departure::Stays(Wait::NoController), ..) if runs_once => Fate::Ends,
         (Departure::Stays(wait), ..) => Fate::Waits(Obstacle::Policy(wait)),
         // Its replacement might come back to the node.
         _ if tolerates_cordon(pod) => Fate::Waits(Obstacle::Policy(Wait::Stays)),
@@ -129,7 +127,8 @@ fn in_loss(view: &View, pod: &Pod, unstartable: Option<Obstacle>) -> Route {
         Policy::Spare if !is_fenced && names_node(view, pod) => Some(Obstacle::Policy(Wait::Stays)),
         Policy::Fence if !is_fenced => Some(Obstacle::UnconfirmedLease),
         Policy::Wait(wait) if !is_fenced => Some(Obstacle::Policy(wait)),
-        _ if silent > 1 && silent * 2 > view.nodes.len() => Some(Obstacle::MostNodesSilent),
+        // For a single node, the better reason is that there is no other.
+        _ if silent > 1 && suspicion::are_most_silent(silent, view.nodes.len()) => Some(Obstacle::MostNodesSilent),
         _ => unstartable,
     };
     match obstacle {
@@ -144,7 +143,6 @@ pub(crate) fn data_left(view: &View, disruption: Disruption, pod: &Pod, fate: &F
     let is_planned_move = match fate {
         Fate::Replaced { .. } | Fate::Restarted { .. } => disruption != Disruption::Loss,
         Fate::Down(_) | Fate::Aborted | Fate::Ends => false,
-        Fate::Waits(_) if disruption == (Disruption::Reboot { keeps_pods: false }) => false,
         _ => return Vec::new(),
     };
     let is_tied_to_node = match fate {

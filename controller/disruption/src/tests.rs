@@ -9,7 +9,7 @@ use skiff_json::{Value, json};
 use skiff_objects::api_version::split_api_version;
 use skiff_view::{Key, Resource, View};
 
-const REBOOT: Disruption = Disruption::Reboot { keeps_pods: true };
+const REBOOT: Disruption = Disruption::Reboot;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()

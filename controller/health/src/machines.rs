@@ -64,7 +64,7 @@ pub(crate) fn evaluate<'o>(seen: &'o Observations, findings: &mut Findings<'_>) 
 
 fn absence(seen: &Observations, name: &str, node: &Node) -> Option<(Absence, Timestamp)> {
     let missed = seen.nodes.get(name).map_or(Duration::ZERO, |node| node.absence);
-    let limit = suspicion::timeout_of(node).and_then(Result::ok).unwrap_or_default().max(SILENCE);
+    let limit = suspicion::timeout(node, SILENCE).max(SILENCE);
     let is_heard_by_none = seen.server_reports().all(|(_, server)| server.silent_nodes.iter().any(|node| node == name));
 
     // Without a quorum, the condition may be outdated.

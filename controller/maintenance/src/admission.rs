@@ -2,11 +2,11 @@
 
 use crate::exclusion::{Activity, Kind};
 use crate::observations::{Needs, World};
+use crate::procedures::{Procedure, Proposal, Refusal};
 use crate::reboot::{Reboot, plan};
 use crate::record::{Claim, Record, Requester, Work};
 use crate::removal::{self, Departure};
 use skiff_disruption::{Interruption, Limits};
-use skiff_procedures::{Procedure, Proposal, Refusal};
 use skiff_routes::operations::{Line, Plan, Request, Start};
 use skiff_routes::reboot::{self, Cancel, Overview, Run, Selection};
 use skiff_storage::volume_moves::{Move, Phase};
@@ -68,7 +68,12 @@ pub fn claim(record: &mut Record, claim: Claim, world: World<'_>) -> Result<(), 
 
 /// Returns the first step, and the plan's lines.
 pub(crate) fn begin(request: &Request, dry_run: bool, world: World<'_>) -> Result<(Work, Vec<Line>), Refusal> {
-    removal::check_quorum(request, world)?;
+    if !matches!(request, Request::Upgrade(_) | Request::Deletion { .. })
+        && let Some(objection) = world.old_node()
+    {
+        return Err(Refusal::Objection(objection));
+    }
+    removal::check(request, world)?;
 
     let Proposal { procedure, lines } = Proposal::new(request, dry_run, world.view, world.now)?;
     Ok((procedure.map_or_else(|| after_procedure(request, world), Work::Procedure), lines))
@@ -79,7 +84,7 @@ pub(crate) fn after_procedure(request: &Request, world: World<'_>) -> Work {
 }
 
 /// Starts an operation, queues it, or joins the one that it repeats. It needs [`Needs::other_work`], and a removal also
-/// [`Needs::servers`].
+/// [`Needs::servers`] and [`Needs::removed`].
 pub fn submit(
     record: &mut Record,
     start: &Start,

@@ -3,10 +3,10 @@
 use crate::admission::{after_procedure, begin, check, conflicts};
 use crate::exclusion::{Activity, Kind};
 use crate::observations::{Needs, World};
+use crate::procedures::{Effect, Results, Round, has_lasted};
 use crate::reboot::Reboot;
 use crate::record::{Operation, Record, Work};
-use skiff_procedures::{Effect, Results, Round, has_lasted};
-use skiff_routes::operations::State;
+use skiff_routes::operations::{Request, State};
 use std::time::Duration;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,8 +36,11 @@ pub fn needs(record: &Record, world: World<'_>) -> Needs {
         match (&operation.work, operation.activity()) {
             (Work::Reboot(reboot), Some(_)) => reboot.add_needs(&mut needs, world),
             (Work::Queued, Some(activity)) if activity.kind == Kind::Removal => {
-                needs.servers |=
-                    conflicts(record, index, &activity, world).iter().all(|other| other.kind == Kind::VolumeMove);
+                let ahead = conflicts(record, index, &activity, world);
+                needs.servers |= ahead.iter().all(|other| other.kind == Kind::VolumeMove);
+                if ahead.is_empty() {
+                    needs.removed.extend(activity.nodes);
+                }
             }
             _ => {}
         }
@@ -66,6 +69,8 @@ pub fn advance(record: &Record, world: World<'_>) -> Next {
             if operation.work == Work::Queued { conflicts(record, index, &activity, world).pop() } else { None };
         operation.state = match ahead {
             Some(other) => State::Waiting(format!("waiting for its turn after {other}")),
+            // The observations were collected while other work was still ahead of it.
+            None if is_unobserved(operation, world) => State::NEXT_STEP,
             None => step(operation, world, &mut round),
         };
         if has_lasted(operation.touched, TOUCH_SECONDS, world.now) {
@@ -91,6 +96,11 @@ pub fn advance(record: &Record, world: World<'_>) -> Next {
         }
     }
     next
+}
+
+fn is_unobserved(operation: &Operation, world: World<'_>) -> bool {
+    let Some(Request::Removal { drain, .. }) = &operation.request else { return false };
+    operation.work == Work::Queued && !world.seen.holdings.contains_key(&drain.node)
 }
 
 fn step(operation: &mut Operation, world: World<'_>, round: &mut Round<'_>) -> State {

@@ -21,7 +21,9 @@
 mod admission;
 mod advance;
 pub mod exclusion;
+pub mod losses;
 mod observations;
+pub mod procedures;
 mod reboot;
 mod record;
 mod removal;
@@ -33,7 +35,7 @@ mod window;
 pub use admission::{Accepted, check, claim, reboot_needs, submit, submit_reboot};
 pub use advance::{Next, advance, needs, pause};
 pub use observations::{Needs, Observations, SitePort, World};
+pub use procedures::{CallError, Effect, Failure, Procedure, Refusal, Response, Results};
 pub use reboot::Reboot;
 pub use record::{Claim, Operation, Record, Requester, Work};
 pub use report::{planned, progress};
-pub use skiff_procedures::{CallError, Effect, Failure, Procedure, Refusal, Response, Results};

@@ -1,10 +1,13 @@
 //! The facts that the view lacks, and which of the costly ones a decision needs.
 
+use crate::losses::Holdings;
+use crate::procedures::Results;
 use jiff::Timestamp;
 use skiff_base::quorum::Voter;
+use skiff_base::version::Release;
 use skiff_health::Problem;
 use skiff_health::probe::Outcome;
-use skiff_procedures::Results;
+use skiff_reconcile::is_node_ready;
 use skiff_routes::agent::RebootStatus;
 use skiff_view::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +30,7 @@ pub struct Observations {
     pub leader: String,
     pub voters: Vec<Voter>,
     pub learners: Vec<String>,
-    /// A server that would not continue a reboot as the leader.
+    /// COMPAT(0.3): a server that would not continue a reboot as the leader.
     pub older_server: Option<String>,
     /// The response of each queried agent, or why there is none.
     pub agents: BTreeMap<String, Result<RebootStatus, String>>,
@@ -46,6 +49,8 @@ pub struct Observations {
     pub awaits_report: bool,
     /// The ports of the machine in [`Needs::site_ports`].
     pub site_ports: BTreeMap<String, Vec<SitePort>>,
+    /// What each machine in [`Needs::removed`] holds, or why that is unknown.
+    pub holdings: BTreeMap<String, Result<Holdings, String>>,
     /// The current or next opening of the maintenance window.
     pub window: Option<Range<Timestamp>>,
     /// By the operation's ID.
@@ -66,6 +71,8 @@ pub struct Needs {
     pub report: Option<(String, Timestamp)>,
     /// Probes of the ports at which this machine serves sites.
     pub site_ports: Option<String>,
+    /// The machines whose removal is about to begin.
+    pub removed: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -83,6 +90,16 @@ impl World<'_> {
 
     pub(crate) fn node_names(&self) -> Vec<String> {
         self.view.nodes.iter().map(|(key, _)| key.name.clone()).collect()
+    }
+
+    /// Names a running node whose release takes part in no maintenance but an upgrade, if there is one.
+    pub(crate) fn old_node(&self) -> Option<String> {
+        self.view.nodes.iter().filter(|(_, node)| is_node_ready(node)).find_map(|(key, node)| {
+            let version =
+                node.status.as_ref()?.node_info.as_ref()?.container_runtime_version.strip_prefix("skiff://")?;
+            let release = Release::parse(version).filter(|release| *release < Release::PREVIOUS)?;
+            Some(release.upgrade_first(&format!("node {}", key.name)))
+        })
     }
 
     /// When the maintenance window opened, if it is open.

@@ -2,12 +2,12 @@
 //! each with a default.
 
 use crate::exclusion::{Activity, Kind};
+use crate::procedures::{Procedure, has_lasted};
 use crate::reboot::Reboot;
 use crate::removal::Departure;
 use crate::window::Unattended;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_procedures::{Procedure, has_lasted};
 use skiff_routes::operations::{Line, RENEW_INTERVAL, Request, State};
 use skiff_routes::reboot::{Run, Step, Stop};
 use std::collections::BTreeMap;

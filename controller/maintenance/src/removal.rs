@@ -1,11 +1,11 @@
 //! The cluster's half of a removal after the drain: it waits until the machine is uninstalled, and deletes it.
 
+use crate::losses::{self, Leaving};
 use crate::observations::World;
+use crate::procedures::{Effect, Refusal, Round, has_lasted};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_base::quorum::{self, Absence, Quorum};
 use skiff_failover::suspicion::is_silent;
-use skiff_procedures::{Effect, Refusal, Round, has_lasted};
 use skiff_reconcile::is_node_ready;
 use skiff_routes::operations::{Request, State};
 use skiff_view::Key;
@@ -78,14 +78,15 @@ impl Departure {
     }
 }
 
-/// The client has checked this too, but an earlier removal may have ended since.
-pub(crate) fn check_quorum(request: &Request, world: World<'_>) -> Result<(), Refusal> {
-    let Request::Removal { drain, force: false, .. } = request else { return Ok(()) };
+/// The client has checked this too, but other work may have changed the cluster while the removal waited for its turn.
+pub(crate) fn check(request: &Request, world: World<'_>) -> Result<(), Refusal> {
+    let Request::Removal { drain, is_drainable, force: false } = request else { return Ok(()) };
+    let machine = Leaving { name: &drain.node, is_drainable: *is_drainable, moves_volumes: drain.move_volumes };
 
-    let loss = match quorum::without(&world.seen.voters, &drain.node, Absence::Leaves) {
-        Quorum::Kept => return Ok(()),
-        Quorum::TooFewServers => format!("{} is the last server; add another one first", drain.node),
-        Quorum::NeedsServer(other) => format!("the cluster would LOSE ITS QUORUM, because {other} is down; start it"),
+    let found = match world.seen.holdings.get(&drain.node) {
+        Some(Ok(holdings)) => losses::list(machine, &world.seen.voters, holdings, world.view, world.now),
+        Some(Err(reason)) => vec![format!("cannot tell what only {} has; repeat the command: {reason}", drain.node)],
+        None => vec![format!("cannot tell what only {} has; repeat the command", drain.node)],
     };
-    Err(Refusal::Objection(format!("nothing was changed: {loss}")))
+    if found.is_empty() { Ok(()) } else { Err(Refusal::Objection(losses::refusal(&found))) }
 }

@@ -2,10 +2,10 @@
 
 use crate::admission::running_moves;
 use crate::exclusion::Activity;
+use crate::procedures::{Procedure, has_lasted};
 use crate::record::{Operation, Record, Work};
 use jiff::Timestamp;
 use skiff_health::planned::{Planned, Running};
-use skiff_procedures::{Procedure, has_lasted};
 use skiff_routes::operations::{Progress, State};
 use skiff_view::View;
 

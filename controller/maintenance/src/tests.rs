@@ -1,6 +1,7 @@
 //! Drives the record through whole operations on a small cluster.
 
 use crate::exclusion::{Activity, Kind};
+use crate::losses::Holdings;
 use crate::*;
 use jiff::{SignedDuration, Timestamp};
 use skiff_base::quorum::Voter;
@@ -36,6 +37,7 @@ impl Cluster {
             let agent =
                 RebootStatus { boot_id: name.into(), is_needed: true, keeps_pods: true, ..RebootStatus::default() };
             cluster.seen.agents.insert(name.into(), Ok(agent));
+            cluster.seen.holdings.insert(name.into(), Ok(Holdings::default()));
             cluster.write_node(name);
         }
         cluster
@@ -225,6 +227,55 @@ fn a_removal_keeps_the_last_replica_and_deletes_only_an_uninstalled_machine() {
     cluster.submit(Request::Deletion { name: "a2".into() }).unwrap();
     cluster.wait(2);
     assert_eq!((cluster.view.nodes.len(), &cluster.record.operations[0].state), (2, &State::Done));
+}
+
+#[test]
+fn a_removal_is_checked_again_at_its_turn() {
+    let with_folder = Holdings { folders: ["/srv/shop".into()].into(), ..Holdings::default() };
+
+    for (holdings, expected) in
+        [(Ok(with_folder), "ONLY COPY of the folder /srv/shop"), (Err("no quorum".into()), "no quorum")]
+    {
+        let mut cluster = Cluster::new();
+        cluster.start(Kind::Drain, "a1").unwrap();
+        cluster.start(Kind::Removal, "a2").unwrap();
+
+        // It waits for observations that are newer than the work before it.
+        cluster.seen.holdings.clear();
+        cluster.wait(20);
+        assert_eq!(cluster.with_world(|record, world| needs(record, world)).removed, ["a2"]);
+        assert_eq!(cluster.record.operations[1].work, Work::Queued);
+
+        cluster.seen.holdings.insert("a2".into(), holdings);
+        cluster.wait(1);
+        let state = &cluster.record.operations[1].state;
+        assert!(matches!(state, State::Failed(reason) if reason.contains(expected)), "{state:?}");
+        assert!(!cluster.cordoned.contains("a2"));
+    }
+}
+
+#[test]
+fn only_an_upgrade_starts_beside_a_running_node_of_an_old_release() {
+    for (version, is_ready, is_refused) in
+        [("0.4.0+340bf618", "True", true), ("0.4.0", "Unknown", false), ("0.5.0", "True", false)]
+    {
+        for kind in [Kind::Drain, Kind::Removal, Kind::Upgrade] {
+            let mut cluster = Cluster::new();
+            let status = json!({
+                "conditions": [{"type": "Ready", "status": is_ready}],
+                "nodeInfo": {"containerRuntimeVersion": format!("skiff://{version}")},
+            });
+            cluster.put("nodes", &Key::new("", "old"), Some(json!({"metadata": {"name": "old"}, "status": status})));
+
+            let refusal = cluster.start(kind, "a1").err().map(|refusal| refusal.to_string()).unwrap_or_default();
+            let expected = is_refused && kind != Kind::Upgrade;
+            assert_eq!(
+                refusal.contains("node old runs an older release, 0.4.0, so upgrade first"),
+                expected,
+                "{kind:?}: {refusal}"
+            );
+        }
+    }
 }
 
 #[test]

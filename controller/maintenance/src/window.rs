@@ -1,11 +1,11 @@
 //! Starts a run for the machines that need a reboot while the maintenance window is open, and reports those it skips.
 
 use crate::observations::World;
+use crate::procedures::{Effect, has_lasted};
 use crate::reboot::{plan, survey};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_health::{Kind, Problem, Severity, Subject};
-use skiff_procedures::{Effect, has_lasted};
 use skiff_routes::reboot::{History, Run, Selection};
 use skiff_view::View;
 use std::collections::BTreeMap;

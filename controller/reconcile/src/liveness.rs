@@ -113,7 +113,7 @@ impl Liveness {
     pub fn is_partitioned(&self) -> bool {
         let silent =
             self.0.values().filter(|liveness| !matches!(liveness, NodeLiveness::Live | NodeLiveness::Awaited)).count();
-        silent * 2 > self.0.len()
+        skiff_failover::suspicion::are_most_silent(silent, self.0.len())
     }
 }
 

@@ -65,6 +65,8 @@ pub struct MachineStatus {
     pub sha256: String,
     /// The SHA-256 of each binary that is ready for a trial.
     pub staged: Vec<String>,
+    /// The versions that those binaries have printed, by SHA-256.
+    pub versions: std::collections::BTreeMap<String, String>,
     /// The SHA-256 of the binary that the running one replaced, until the upgrade is complete.
     pub previous: Option<String>,
     /// The running binary is on trial.

@@ -1,6 +1,7 @@
 //! The errors of a request, by what a caller can do about them.
 
 use skiff_json::Value;
+use skiff_objects::messages::Denial;
 use skiff_types::meta;
 use std::fmt;
 
@@ -14,7 +15,7 @@ pub enum Error {
     Unauthorized(Status),
     /// 403: from RBAC, a quota or admission.
     Forbidden(Status),
-    /// 404: the object does not exist, or the server lacks the route.
+    /// 404.
     NotFound(Status),
     /// 405.
     MethodNotAllowed(Status),
@@ -32,6 +33,8 @@ pub enum Error {
     Rejected(Status),
     /// 500 and above.
     Server(Status),
+    /// The server has rejected one of Skiff's own routes, and its release or capabilities are the reason.
+    Unsupported(anyhow::Error),
     /// No complete response arrived. The server may have acted on the request.
     Unreachable(anyhow::Error),
     /// The request cannot be encoded, or the response cannot be decoded.
@@ -95,6 +98,11 @@ impl Error {
         self.content().ok()
     }
 
+    /// Why the API has rejected a write, if that is one of the known reasons.
+    pub fn denial(&self) -> Option<Denial<'_>> {
+        self.status().and_then(|status| Denial::of(status.code, &status.message))
+    }
+
     /// Whether the same request may succeed later, as after a leader change.
     pub fn is_transient(&self) -> bool {
         matches!(self, Error::Unreachable(_) | Error::Server(_) | Error::TooManyRequests(_) | Error::Conflict(_))
@@ -114,7 +122,7 @@ impl Error {
             | Error::TooManyRequests(status)
             | Error::Rejected(status)
             | Error::Server(status) => Ok(status),
-            Error::Unreachable(cause) | Error::Malformed(cause) => Err(cause),
+            Error::Unsupported(cause) | Error::Unreachable(cause) | Error::Malformed(cause) => Err(cause),
         }
     }
 }
@@ -185,6 +193,9 @@ pub trait ResultExt<T> {
 
     /// `None` for [`Error::Forbidden`].
     fn if_permitted(self) -> Result<Option<T>>;
+
+    /// `None` for [`Error::Unsupported`].
+    fn if_supported(self) -> Result<Option<T>>;
 }
 
 impl<T> ResultExt<T> for Result<T> {
@@ -198,6 +209,13 @@ impl<T> ResultExt<T> for Result<T> {
     fn if_permitted(self) -> Result<Option<T>> {
         match self {
             Err(Error::Forbidden(_)) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn if_supported(self) -> Result<Option<T>> {
+        match self {
+            Err(Error::Unsupported(_)) => Ok(None),
             result => result.map(Some),
         }
     }

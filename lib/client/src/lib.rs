@@ -1,10 +1,10 @@
-//! Clients of a Skiff server: REST for the Kubernetes API, and gRPC for joining, images and cluster administration.
+//! Clients of a Skiff server: REST for the Kubernetes API and Skiff's own routes, and gRPC for joining.
 //!
 //! - [`Api::namespaced`] and [`Api::all`] return the [`Collection`] of a kind, and [`Api::dynamic`] that of any
 //!   resource as JSON. [`kinds`] has the types and their accessors.
 //! - Objects are read as types and written as JSON, because a type drops the fields that it does not know. To change
 //!   an object, send a [`Patch`], or read and replace it through [`Collection::raw`].
-//! - Requests return an [`Error`], whose variants callers match before they add context. [`ResultExt`] turns the two
+//! - Requests return an [`Error`], whose variants callers match before they add context. [`ResultExt`] turns the
 //!   most common ones into `None`.
 //! - [`Api::request`] and its siblings call Skiff's own routes, which [`skiff_routes`] declares.
 //! - A [`Watch`] waits until a condition holds.
@@ -30,6 +30,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod api;
+mod capabilities;
 pub mod cluster_id;
 mod collection;
 mod config_source;

@@ -1,9 +1,10 @@
 //! Lists and removes the cluster's servers, and rotates its CA.
 //!
-//! Older servers have only gRPC calls for this, which accept no credentials but the master certificate.
+//! COMPAT(0.4): those servers list and remove members only by gRPC, which accepts no credentials but the master
+//! certificate. It is needed to remove a lost server before an upgrade.
 
 use crate::api::Api;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, ResultExt as _};
 use crate::grpc;
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
@@ -15,7 +16,7 @@ use skiff_routes::members::{self, Member};
 impl Api {
     /// Lists the cluster's servers.
     pub async fn members(&self) -> anyhow::Result<Vec<Member>> {
-        if let Some(members) = self.if_supported(self.request(&members::LIST, &()).await)? {
+        if let Some(members) = self.plain(self.request(&members::LIST, &()).await.if_supported())? {
             return Ok(members);
         }
 
@@ -26,7 +27,7 @@ impl Api {
     /// Removes a server from the cluster and returns the remaining members.
     pub async fn remove_member(&self, name: &str) -> anyhow::Result<Vec<Member>> {
         let name = name.to_owned();
-        if let Some(members) = self.if_supported(self.request(&members::REMOVE, &name).await)? {
+        if let Some(members) = self.plain(self.request(&members::REMOVE, &name).await.if_supported())? {
             return Ok(members);
         }
 
@@ -40,35 +41,25 @@ impl Api {
             Some(step) => self.request(&ca::ROTATE, &step).await,
             None => self.request(&ca::STATUS, &()).await,
         };
-        if let Some(rotation) = self.if_supported(response)? {
-            return Ok(rotation);
-        }
-
-        let request = fleet::RotationStep { step: step.map_or("", Step::as_str).into() };
-        let response = grpc::client(self.grpc()?).rotate_authority(request).await;
-        Ok(rotation_of(response.map_err(|status| self.explain_older(&status))?.into_inner()))
+        self.plain(response)
     }
 
-    /// Returns the servers' addresses and the virtual IP. Older servers report neither.
+    /// Returns the servers' addresses and the virtual IP. COMPAT(0.2): those servers report neither.
     pub async fn addresses(&self) -> anyhow::Result<ClusterAddresses> {
-        match self.request(&addresses::GET, &()).await {
-            Err(Error::Forbidden(_) | Error::NotFound(_)) => Ok(ClusterAddresses::default()),
+        Ok(self.request(&addresses::GET, &()).await.if_supported()?.unwrap_or_default())
+    }
+
+    /// Reduces the server's own explanation of a failure to its message.
+    pub(crate) fn plain<T>(&self, response: Result<T>) -> anyhow::Result<T> {
+        match response {
+            Err(Error::Conflict(status) | Error::Server(status)) => {
+                Err(anyhow!(status.message).context(format!("calling the server at {}", self.host())))
+            }
             response => Ok(response?),
         }
     }
 
-    /// Returns `None` for an older server.
-    pub(crate) fn if_supported<T>(&self, response: Result<T>) -> anyhow::Result<Option<T>> {
-        match response {
-            Err(Error::NotFound(_)) => Ok(None),
-            Err(Error::Conflict(status) | Error::Server(status)) => {
-                Err(anyhow!(status.message).context(format!("calling the server at {}", self.host())))
-            }
-            response => Ok(Some(response?)),
-        }
-    }
-
-    pub(crate) fn explain_older(&self, status: &tonic::Status) -> anyhow::Error {
+    fn explain_older(&self, status: &tonic::Status) -> anyhow::Error {
         if !matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied) {
             return grpc::status_to_error(self.host(), status);
         }

@@ -19,17 +19,17 @@ const JSON: &str = "application/json";
 type Upload = UnsyncBoxBody<Bytes, std::io::Error>;
 
 impl Api {
-    /// Calls a route. [`Error::NotFound`] usually means that the server runs an older release.
+    /// Calls a route. The error is [`Error::Unsupported`] if the server is too old for it.
     pub async fn request<Q: Serialize, R: DeserializeOwned>(&self, route: &Route<Q, R>, request: &Q) -> Result<R> {
         let (path, body) = route.endpoint.encode(skiff_json::to_vec(request)?)?;
-        let response = self.call_bytes(route.endpoint.method.as_str(), &path, JSON, body.into()).await?;
-        Ok(skiff_json::from_slice(&response)?)
+        let response = self.call_bytes(route.endpoint.method.as_str(), &path, JSON, body.into()).await;
+        Ok(skiff_json::from_slice(&self.explained(&route.endpoint, response).await?)?)
     }
 
     /// Calls a route, and returns the body of its response without decoding it.
     pub async fn request_stream<Q: Serialize, R>(&self, route: &Route<Q, R>, request: &Q) -> Result<Incoming> {
         let response = self.send_json(&route.endpoint, skiff_json::to_vec(request)?).await?;
-        Ok(check_response(response).await?.into_body())
+        Ok(self.explained(&route.endpoint, check_response(response).await).await?.into_body())
     }
 
     /// Calls a route whose request is a stream.

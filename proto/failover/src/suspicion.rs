@@ -61,3 +61,13 @@ pub fn parse_timeout(text: &str) -> Result<Duration, InvalidDuration> {
 pub fn timeout_of(node: &Node) -> Option<Result<Duration, InvalidDuration>> {
     annotation(node, TIMEOUT).map(parse_timeout)
 }
+
+/// The timeout that applies to a node. An invalid one of its own does not, and the node controller reports that.
+pub fn timeout(node: &Node, of_cluster: Duration) -> Duration {
+    timeout_of(node).and_then(Result::ok).unwrap_or(of_cluster)
+}
+
+/// Whether so many nodes are silent that the leader is probably the one cut off, and moves no pods.
+pub fn are_most_silent(silent: usize, nodes: usize) -> bool {
+    silent * 2 > nodes
+}

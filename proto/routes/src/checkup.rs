@@ -72,7 +72,7 @@ pub struct NodeNetwork {
 }
 
 /// An agent's open connection to a server.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServerConnection {
     pub advertised: IpAddr,
     pub dialed: IpAddr,

@@ -1,5 +1,6 @@
 //! The route by which a deploy learns who has the ports and the hosts that it is about to publish.
 
+use crate::capabilities::Capability;
 use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -8,7 +9,7 @@ use std::net::SocketAddr;
 /// It needs `create` for the namespace's Services, changes nothing, and names only the holders that the requester may
 /// read.
 pub static CHECK: Route<Claims, Conflicts, String> =
-    Route::post_up_to("/skiff/claims/{namespace}", 2 << 20).needs(Right::PerQuery);
+    Route::post_up_to("/skiff/claims/{namespace}", 2 << 20).needs(Right::PerQuery).added_with(Capability::PortTable);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

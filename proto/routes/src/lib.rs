@@ -23,6 +23,7 @@ pub mod alerts;
 pub mod backup;
 pub mod builds;
 pub mod ca;
+pub mod capabilities;
 pub mod checkup;
 pub mod claims;
 pub mod debug;

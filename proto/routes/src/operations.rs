@@ -15,7 +15,9 @@ pub static LIST: Route<(), Vec<Progress>> = Route::get(PATH).needs(Right::PerQue
 pub static START: Route<Start, Plan> = Route::post(PATH).needs(Right::PerQuery);
 /// Ends the operation with this ID where it is, and undoes nothing.
 pub static CANCEL: Route<u64, Empty> = Route::post("/skiff/operations/cancel").needs(Right::PerQuery);
-/// For other servers: succeeds if this one would continue operations. `skiff upgrade` looks for this path in a binary.
+/// For other servers: succeeds if this one would continue operations.
+///
+/// COMPAT(0.5): that release's `skiff upgrade` looks for this path in a binary, so it must stay one literal.
 pub static PROBE: Route<(), Empty> = Route::without_body(Method::Post, "/skiff/admin/operations/v1/probe");
 /// Announces, renews or ends a restore, which its client carries out.
 pub static RESTORE: Route<RestoreClaim, Empty> = Route::post("/skiff/admin/operations/restore");
@@ -76,7 +78,7 @@ pub struct DrainRequest {
     pub moves: Vec<VolumeMove>,
     pub delete_emptydir_data: bool,
     pub no_downtime: bool,
-    /// Deletes the pods that would hold the drain up. A server of 0.5.0 ignores it.
+    /// Deletes the pods that would hold the drain up.
     pub force: bool,
 }
 

@@ -1,5 +1,6 @@
 //! The declaration of a route.
 
+use crate::capabilities::Capability;
 use crate::path::{self, Parameters};
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
@@ -77,6 +78,8 @@ pub struct Endpoint {
     pub input: Input,
     /// The server also accepts any other method, and any path below this one.
     pub is_lenient: bool,
+    /// `None` if the previous release has the route.
+    pub capability: Option<Capability>,
 }
 
 impl Endpoint {
@@ -112,7 +115,7 @@ impl<Request, Response, Params> Route<Request, Response, Params> {
     pub(crate) const fn new(method: Method, path: &'static str, input: Input) -> Self {
         let path = Cow::Borrowed(path);
         Route {
-            endpoint: Endpoint { method, path, right: Right::ClusterAdmin, input, is_lenient: false },
+            endpoint: Endpoint { method, path, right: Right::ClusterAdmin, input, is_lenient: false, capability: None },
             types: PhantomData,
         }
     }
@@ -133,6 +136,11 @@ impl<Request, Response, Params> Route<Request, Response, Params> {
 
     pub(crate) const fn needs(mut self, right: Right) -> Self {
         self.endpoint.right = right;
+        self
+    }
+
+    pub(crate) const fn added_with(mut self, capability: Capability) -> Self {
+        self.endpoint.capability = Some(capability);
         self
     }
 

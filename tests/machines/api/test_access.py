@@ -303,7 +303,7 @@ def test_agent_with_the_name_of_a_server_gets_no_role(bench):
 def test_older_server_is_reported_and_gets_its_role_with_the_upgrade(bench):
     cluster = Cluster(bench, servers=2, agents=0, binary=require_variable("SKIFF_PREVIOUS"))
     s1, s2 = cluster.servers
-    assert "too old" in s1.run(BINARY, "token-key", "rotate", check=False).stderr
+    assert "upgrade first" in s1.run(BINARY, "token-key", "rotate", check=False).stderr
     agent = bench.boot("a1")
     agent.start("agent", "--server", s1.address, "--token", cluster.token(), "--node-taint=gpu:NoSchedule")
     wait_until("the missing taint is reported", lambda: "gpu:NoSchedule" in messages(cluster, "NodeFlagNotApplied"))

@@ -280,20 +280,13 @@ def test_the_only_server_is_not_waited_for_forever(bench):
 
 
 @pytest.mark.long
-def test_images_on_a_server_of_the_last_release(bench, tmp_path):
-    release = require_variable("SKIFF_RELEASE_0_4")
-    cluster = Cluster(bench, agents=0, binary=release)
-    path = archive(tmp_path, "web:1", 1)
-    expected = bench.run(release, "image", "import", path, "--kubeconfig", cluster.kubeconfig).stdout
-    before = manifests(cluster)
-
-    skiff(cluster, "image", "rm", "web:1")
-    assert skiff(cluster, "image", "import", path).stdout == expected
-    assert manifests(cluster) == before
-    cluster["s1"].run(BINARY, "run", "--network=none", "--rm", IMAGE, "true")
-
+def test_image_commands_ask_for_the_upgrade_of_an_old_server(bench, tmp_path):
+    cluster = Cluster(bench, agents=0, binary=require_variable("SKIFF_RELEASE_0_4"))
     skiff(cluster, "kubeconfig", "create", "ci", "--file", tmp_path / "ci")
-    assert "older release" in skiff(cluster, "image", "ls", kubeconfig=tmp_path / "ci", check=False).stderr
+
+    for kubeconfig in (cluster.kubeconfig, tmp_path / "ci"):
+        for words in (["ls"], ["import", archive(tmp_path, "web:1", 1)]):
+            assert "0.4.0, so upgrade first" in skiff(cluster, "image", *words, kubeconfig=kubeconfig, check=False).stderr
 
 
 @pytest.mark.long

@@ -374,6 +374,6 @@ def test_an_older_server_still_serves_the_master_certificate(bench):
 
     assert "leader" in users.skiff("master", "member ls").stdout
     assert 'no server "s9"' in users.skiff("master", "member rm s9", check=False).stderr
-    assert "is trusted alongside" in users.skiff("master", "ca rotate").stdout
+    assert "upgrade first" in users.skiff("master", "ca rotate", check=False).stderr
     for command in ("member ls", "member rm s9", "ca status"):
         assert "run `skiff upgrade`" in users.skiff("ops", command, check=False).stderr

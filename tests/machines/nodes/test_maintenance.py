@@ -125,19 +125,24 @@ def test_drains_take_turns_through_a_change_of_leader(bench):
 
 
 @pytest.mark.long
-def test_the_client_runs_the_steps_while_a_server_is_older(bench):
-    cluster = Cluster(bench, servers=2, agents=0, binary=require_variable("SKIFF_RELEASE_0_4"))
+def test_an_old_machine_is_upgraded_or_removed_as_lost_before_other_maintenance(bench):
+    cluster = Cluster(bench, servers=2, agents=1, binary=require_variable("SKIFF_RELEASE_0_4"))
     laptop = Laptop(bench).log_in(cluster)
-    workloads = [
-        workload(kind, name, unprobed_pod(0), replicas=2)
-        for kind, name in [("Deployment", "web"), ("StatefulSet", "db")]
-    ]
-    deploy_on(cluster, "s2", *workloads)
+    deploy_on(cluster, "s2", workload("Deployment", "web", unprobed_pod(0), replicas=2))
 
-    laptop.skiff("rebalance")
-    assert nodes_of(cluster, "web") == nodes_of(cluster, "db") == ["s1", "s2"]
+    def assert_refused(machine):
+        for words in (["rebalance"], [*DRAIN, "s2"]):
+            refusal = laptop.skiff(*words, check=False).stderr
+            assert f"{machine} runs an older release, 0.4.0, so upgrade first" in refusal, refusal
+        assert not cluster.get("/api/v1/nodes/s2")["spec"].get("unschedulable")
 
-    cluster["s1"].restart(binary=BINARY)
-    cluster.wait_for_agent(cluster["s1"])
+    assert_refused("the server")
+    for upgraded, next_machine in [("s1", "server s2"), ("s2", "node a1")]:
+        cluster[upgraded].restart(binary=BINARY)
+        cluster.wait_for_agent(cluster[upgraded])
+        assert_refused(next_machine)
+
+    cluster["a1"].power_off()
+    wait_until("a1 is removed", lambda: laptop.skiff("cluster", "remove", "--lost", "--yes", "a1"))
     assert laptop.skiff(*DRAIN, "s2").stdout.endswith("node s2 is drained\n")
-    assert nodes_of(cluster, "web") == nodes_of(cluster, "db") == ["s1", "s1"] and states(cluster) == []
+    assert nodes_of(cluster, "web") == ["s1", "s1"]

@@ -202,6 +202,7 @@ def test_upgrades_older_agents_and_recoveries_hold_a_run_up(bench):
     old.start("agent", "--server", address, "--token", cluster.token(), binary=require_variable("SKIFF_RELEASE_0_3"))
     cluster.wait_for_agent(old)
     assert "node old cannot be rebooted: its agent runs an older release" in rejection(cluster, "reboot", "--all")
+    assert "node old runs an older release, 0.3.0, so upgrade first" in rejection(cluster, "drain", "s2")
     assert "node old is left out" in cluster.skiff("reboot", "--needed").stdout
     old.power_off()
     cluster.kubectl("delete", "node", "old")

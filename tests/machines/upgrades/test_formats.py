@@ -47,7 +47,7 @@ def test_newer_format_is_rejected_before_anything_changes(module_bench, part, co
     assert (snapshot(machine.var_lib), sorted(machine.var_lib.rglob("*"))) == before
 
 
-@pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2", "SKIFF_RELEASE_0_4"])
+@pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2", "SKIFF_RELEASE_0_4", "SKIFF_RELEASE_0_5"])
 @pytest.mark.long
 def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
     previous = require_variable(variable)

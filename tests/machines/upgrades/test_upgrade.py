@@ -12,7 +12,7 @@ from harness.tools import require_variable
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 NODE_PORT = 30080
-RELEASES = ["SKIFF_FORMAT_1", "SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2", "SKIFF_RELEASE_0_3", "SKIFF_RELEASE_0_4"]
+RELEASES = ["SKIFF_FORMAT_1", "SKIFF_PREVIOUS", *(f"SKIFF_RELEASE_0_{minor}" for minor in range(2, 6))]
 
 
 def fill(cluster):

@@ -545,7 +545,15 @@ impl PodActor {
             *message = format!("{text}: {message}");
         }
         self.event(Some(name), false, "BackOff", text).await;
-        self.ctx.report_event(self.pod(), Some(name), true, "Failed", "Error: ImagePullBackOff".into()).await;
+        self.ctx
+            .report_event(
+                self.pod(),
+                Some(name),
+                true,
+                "Failed",
+                skiff_objects::messages::state_event("ImagePullBackOff"),
+            )
+            .await;
     }
 
     /// Writes the pod's files, initially or after an object change or for token renewal.

@@ -25,6 +25,7 @@ use crate::traits::{EnsuredImage, PullPolicy};
 use crate::volumes::{self, ResolvedVolume, VolumeContent};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use skiff_compose_proto::annotations::{IMAGE_IDS, INSPECT_COMMAND};
+use skiff_objects::messages;
 use skiff_runtime::image::ImageName;
 use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
 use skiff_volumes::log_if_slow;
@@ -104,7 +105,7 @@ impl ContainerStarter {
         if let Err(StartError::Config(message) | StartError::Unsupported(message) | StartError::Run { message, .. }) =
             &started
         {
-            self.ctx.event(&self.pod, Some(&container.name), true, "Failed", format!("Error: {message}")).await;
+            self.ctx.event(&self.pod, Some(&container.name), true, "Failed", messages::state_event(&message)).await;
         }
         started
     }
@@ -218,7 +219,7 @@ impl ContainerStarter {
             }
             Err(error) => {
                 self.event(container, true, error.event(), error.to_string()).await;
-                let summary = format!("Error: {}", error.reason());
+                let summary = messages::state_event(error.reason());
                 self.ctx.report_event(&self.pod, Some(&container.name), true, "Failed", summary).await;
                 Err(StartError::Image { reason: error.reason(), message: error.to_string() })
             }

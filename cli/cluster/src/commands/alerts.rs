@@ -156,7 +156,6 @@ fn read_url() -> std::io::Result<String> {
 async fn call<T>(request: impl Future<Output = Result<T, Error>>) -> anyhow::Result<T> {
     within(REQUEST_TIMEOUT, request).await.map_err(|error| match error {
         Error::Forbidden(_) => anyhow!("`skiff alerts` needs the role cluster-admin"),
-        Error::NotFound(_) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
         error => match error.status() {
             Some(status) if status.has_message => anyhow!(status.message.one_line()),
             _ => error.into(),

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use skiff_client::Selector;
 use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_console::signals::interrupted;
-use skiff_operations::builds::remote::{self, OldCluster};
+use skiff_operations::builds::remote;
 use skiff_operations::builds::{git, report};
 use std::process::ExitCode;
 
@@ -43,10 +43,7 @@ pub async fn run(mut args: BuildArgs, machine: &dyn Machine) -> anyhow::Result<E
         built = remote::build(&api, &args) => built,
         () = interrupted()? => return Ok(report::interrupted()),
     };
-    let image = match built {
-        Err(error) if may_build_here && error.is::<OldCluster>() => return machine.build_image(args).await,
-        built => built?,
-    };
+    let image = built?;
 
     report::print_result(&args, &image.id, image.bytes)?;
     for name in &image.names {

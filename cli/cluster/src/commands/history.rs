@@ -50,10 +50,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         filter.namespace.clone_from(&api.namespace);
         response = api.request(&REPORT, &filter).await;
     }
-    let mut report = match response {
-        Err(Error::NotFound(_)) => bail!("this server records no history; upgrade it with `skiff upgrade`"),
-        response => response?,
-    };
+    let mut report = response?;
 
     // This is a query of its own, so that it cannot make the other one too large.
     if options.cluster.namespace.is_none() {

@@ -66,13 +66,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// Requests the [`Report`] of a namespace, or of all if it is empty.
 async fn fetch(api: &Api, namespace: &str) -> Result<Report, Error> {
-    match api.request(&REPORT, &Filter { namespace: namespace.into(), ..Filter::default() }).await {
-        Err(Error::NotFound(status)) => {
-            let message = "this server records no timeline; upgrade it with `skiff upgrade`".into();
-            Err(Error::NotFound(Status { reason: Some("NotFound".into()), message, has_message: true, ..status }))
-        }
-        report => report,
-    }
+    api.request(&REPORT, &Filter { namespace: namespace.into(), ..Filter::default() }).await
 }
 
 /// Whether a kind as a user typed it means `kind`.

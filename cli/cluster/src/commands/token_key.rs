@@ -80,10 +80,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 async fn request(api: &Api, route: &Route<(), KeyStatus>) -> anyhow::Result<KeyStatus> {
-    let status = api.request(route, &()).await.if_found()?;
-    status.with_context(|| {
-        format!("the server at {} is too old to rotate this key; upgrade all servers first", api.host())
-    })
+    Ok(api.request(route, &()).await?)
 }
 
 /// Starts a step and waits until every server has applied it.

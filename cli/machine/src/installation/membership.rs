@@ -5,6 +5,7 @@ use crate::service::settings::{Settings, server_options};
 use anyhow::{Context as _, bail};
 use skiff_base::quorum::{self, Absence, Quorum};
 use skiff_client::{Api, grpc};
+use skiff_maintenance::losses;
 use skiff_operations::images;
 use skiff_operations::service::layout::Role;
 use skiff_operations::timeout::in_time;
@@ -132,7 +133,8 @@ pub async fn departure(settings: &Settings) -> Departure {
 /// Warns if this machine's server runs, and has images that no other has.
 pub async fn warn_of_images(settings: &Settings) {
     let Some(membership) = Membership::query(settings).await else { return };
-    match images::loss_without(&membership.api, &settings.name()).await {
+    let name = settings.name();
+    match images::only_on(&membership.api, &name).await.map(|images| losses::of_images(&name, &images)) {
         Ok(None) => {}
         Ok(Some(loss)) => eprintln!("warning: {loss}"),
         Err(error) => eprintln!("warning: {error:#}"),

@@ -73,7 +73,7 @@ pub fn check_node(node: &Node) -> anyhow::Result<()> {
 
 /// Returns where a server differs from the cluster's settings. An older server reports nothing.
 pub async fn settings_problems(api: &Api) -> anyhow::Result<Vec<String>> {
-    Ok(in_time(api.request(&skiff_routes::settings::GET, &())).await.if_found()?.unwrap_or_default().problems)
+    Ok(in_time(api.request(&skiff_routes::settings::GET, &())).await.if_supported()?.unwrap_or_default().problems)
 }
 
 /// Fails with the reason unless the server is a voter with a quorum, and the node is Ready.

@@ -22,10 +22,8 @@ use tokio_util::io::StreamReader;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "this cluster's release cannot build images; run `skiff upgrade`, or build with Docker and pass the archive of `docker save` to `skiff image import`"
-)]
-pub struct OldCluster;
+#[error("this cluster's release cannot build images; run `skiff upgrade` first, and try again")]
+struct OldCluster;
 
 /// Whether a node is known to have another architecture than this machine. A user may lack the right to find out.
 pub async fn has_other_architecture(api: &Api) -> bool {
@@ -49,10 +47,8 @@ pub async fn build(api: &Api, args: &BuildArgs) -> anyhow::Result<Published> {
     let route = skiff_routes::builds::BUILD.at(namespace(args).unwrap_or_else(|| api.namespace.clone()));
     let response = api.send_body(&route.endpoint, StreamBody::new(body.map_ok(hyper::body::Frame::data)));
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await.context("the server does not respond")??;
-    let body = match check_response(response).await {
-        Err(Error::NotFound(_)) => bail!(OldCluster),
-        // An earlier release checks an unknown path as a non-resource URL, and names it.
-        Err(Error::Forbidden(status)) if status.message.contains(&*route.endpoint.path) => bail!(OldCluster),
+    let body = match api.explained(&route.endpoint, check_response(response).await).await {
+        Err(Error::Unsupported(_)) => bail!(OldCluster),
         response => response?.into_body().into_data_stream().map_err(std::io::Error::other),
     };
 

@@ -4,7 +4,9 @@ use super::target::Target;
 use http_body_util::BodyExt as _;
 use skiff_client::kinds::{Event, Pod};
 use skiff_client::{Api, Selector};
+use skiff_objects::messages::repeats_state;
 use skiff_reconcile::deploy::Problem;
+use skiff_routes::exec::StreamError;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -24,7 +26,7 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
 
         for previous in ["", "true"] {
             if let Ok(Ok(log)) = timeout(TIMEOUT, log_tail(api, &target.namespace, problem, previous)).await
-                && has_lines(&log)
+                && has_lines(&log, problem)
             {
                 lines.push(format!("  last log lines of pod {}/{}:", target.namespace, problem.pod));
                 lines.extend(log.lines().map(|line| format!("    {line}")));
@@ -36,20 +38,18 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
 }
 
 /// A node may report a missing log in the body, after the server has sent the status 200.
-fn has_lines(log: &str) -> bool {
-    !log.is_empty() && !log.trim_end().ends_with("has no log: it has not been started")
-}
+fn has_lines(log: &str, problem: &Problem) -> bool {
+    let missing = StreamError::NoLog { pod: problem.pod.clone(), container: problem.container.clone() };
 
-/// As the kubelet does, a node follows a failed pull with an event that has the same reason and no new information.
-fn only_repeats_state(message: &str) -> bool {
-    message.starts_with("Error: ")
+    // The message for the previous run ends with this one.
+    !log.is_empty() && !log.trim_end().ends_with(&missing.to_string())
 }
 
 async fn last_warning(api: &Api, namespace: &str, pod: &str) -> anyhow::Result<Option<String>> {
     let about = format!("involvedObject.name={pod},type=Warning,reason!=BackOff");
     let mut events = api.namespaced::<Event>(namespace).list(&Selector::fields(about)).await?;
 
-    events.retain(|event| !event.message.as_deref().is_some_and(only_repeats_state));
+    events.retain(|event| !event.message.as_deref().is_some_and(repeats_state));
     let last = events.into_iter().max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
     Ok(last.and_then(|event| event.message))
 }

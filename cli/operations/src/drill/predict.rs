@@ -69,7 +69,7 @@ pub async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
 /// Adds the times to the cost of the node's loss.
 pub fn plan(view: &View, node: &str) -> anyhow::Result<Vec<Row>> {
     let stored = view.nodes.get(&Key::new("", node)).with_context(|| format!("there is no node {node}"))?;
-    let timeout = suspicion::timeout_of(stored).and_then(Result::ok).unwrap_or(suspicion::TIMEOUT_MIN);
+    let timeout = suspicion::timeout(stored, suspicion::TIMEOUT_MIN);
 
     let mut rows = Vec::new();
     for cost in cost(view, &Question::new(Disruption::Loss, node, jiff::Timestamp::now())).pods {

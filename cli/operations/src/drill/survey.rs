@@ -3,7 +3,6 @@
 use super::advice;
 use super::predict::DownReason;
 use crate::health::{self, Part};
-use crate::relays::{ADD_RELAY, dependent_pair};
 use crate::storage;
 use crate::whatif::WhatIf;
 use skiff_base::quorum::Quorum;
@@ -11,6 +10,7 @@ use skiff_client::kinds::PersistentVolume;
 use skiff_client::{Api, ResultExt as _, Selector};
 use skiff_disruption::{Disruption, Fate, Obstacle, PodCost, Question, cost};
 use skiff_health::{Kind, Problem, SubjectKind};
+use skiff_maintenance::losses::{ADD_RELAY, dependent_pair};
 use skiff_reconcile::failover::Wait;
 use skiff_routes::addresses::VirtualIpStatus;
 use skiff_routes::members::Member;
@@ -121,8 +121,13 @@ async fn current_problems(api: &Api) -> String {
 
 impl Facts {
     async fn load(api: &Api) -> anyhow::Result<Facts> {
-        let dns =
-            api.request(&skiff_routes::dns::STATUS, &()).await.if_found().if_permitted()?.flatten().unwrap_or_default();
+        let dns = api
+            .request(&skiff_routes::dns::STATUS, &())
+            .await
+            .if_supported()
+            .if_permitted()?
+            .flatten()
+            .unwrap_or_default();
         let is_followed =
             |host: &&str| dns.records.get(*host).is_some_and(|name| name.is_owned && name.addresses.len() > 1);
 

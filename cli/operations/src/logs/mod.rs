@@ -1,11 +1,10 @@
 //! Prints the logs of several pods and their earlier runs, merged by time. See [`skiff_logs`].
 //!
-//! Servers and agents of earlier releases have only `pods/log`, so `current` reads their pods.
+//! COMPAT(0.3): those servers and agents have only `pods/log`, so `current` reads their pods.
 
 mod current;
 mod printer;
 
-use crate::denial::Denial;
 use crate::failure;
 use crate::lines::LineReader;
 use futures_util::StreamExt as _;
@@ -25,7 +24,7 @@ pub use printer::{Format, TailScope};
 pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> failure::Result<usize> {
     match api.request_stream(&MERGED.at(&api.namespace), wanted).await {
         Ok(body) => Ok(print_records(api, wanted, format, LineReader::new(body)).await?),
-        Err(error) if lacks_route(&error) => {
+        Err(Error::Unsupported(_)) => {
             eprintln!(
                 "warning: the server is from an earlier release, so only the current runs are shown, one after the other"
             );
@@ -90,34 +89,4 @@ async fn print_records(api: &Api, wanted: &Query, format: &Format<'_>, mut lines
 
 fn denial(pods: &[String]) -> String {
     format!("you are forbidden to get pods/log of {}; an administrator can grant it in a Role", pods.join(", "))
-}
-
-/// A server without the route finds no such path, or forbids it as a path, where the route names a permission.
-fn lacks_route(error: &Error) -> bool {
-    match error {
-        Error::NotFound(status) => status.resource != "namespaces",
-        Error::Forbidden(status) => status.resource.is_empty() && Denial::of(error) == Some(Denial::Unauthorized),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use skiff_json::json;
-
-    #[test]
-    fn only_an_error_about_the_path_means_an_earlier_server() {
-        for (code, resource, message, expected) in [
-            (404, "", "the server could not find the requested resource", true),
-            (404, "namespaces", "namespaces \"shop\" not found", false),
-            (403, "", "forbidden: User \"ci\" cannot get path \"/skiff/logs/shop\"", true),
-            (403, "", "forbidden: selecting logs by label requires permission to list pods", false),
-            (403, "users", "users \"a\" is forbidden: User \"ci\" cannot impersonate resource \"users\"", false),
-            (503, "", "this server is starting; try again", false),
-        ] {
-            let status = json!({"message": message, "details": {"kind": resource}});
-            assert_eq!(lacks_route(&skiff_client::Status::new(code, &status).into()), expected, "{message}");
-        }
-    }
 }

@@ -1,6 +1,5 @@
-//! Starts and follows the operations that the leader carries out, or runs their steps here for an earlier release.
+//! Starts and follows the operations that the leader carries out.
 
-mod local;
 pub mod restore;
 mod session;
 

@@ -6,7 +6,7 @@ use skiff_client::{Api, Error};
 use skiff_routes::operations::{RENEW_INTERVAL, RESTORE, RestoreClaim};
 use std::collections::BTreeSet;
 
-/// Runs `work` under a claim on these nodes and PersistentVolumes. An older server has no claims.
+/// Runs `work` under a claim on these nodes and PersistentVolumes. COMPAT(0.4): those servers have no claims.
 pub async fn exclusively(
     api: &Api,
     nodes: BTreeSet<String>,
@@ -17,7 +17,7 @@ pub async fn exclusively(
     match api.request(&RESTORE, &claim).await {
         Ok(_) => {}
         // Only an administrator restores data, and objects alone need no claim.
-        Err(Error::NotFound(_) | Error::MethodNotAllowed(_) | Error::Forbidden(_)) => return work.await,
+        Err(Error::Unsupported(_) | Error::Forbidden(_)) => return work.await,
         Err(error) => return Err(admin::explain(error)),
     }
 

@@ -1,16 +1,15 @@
 //! One command's part in an operation: it submits the request, prints the progress, and passes on an interruption.
 
-use super::local;
-use crate::admin;
 use crate::polling::Poller;
 use crate::reporter::Reporter;
 use crate::timeout::in_time;
 use crate::volume_moves::follow::wait_for_end;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use skiff_client::{Api, Error};
+use skiff_client::{Api, Error, ResultExt as _};
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
 use skiff_console::signals;
+use skiff_routes::capabilities::Capability;
 use skiff_routes::operations::{CANCEL, LIST, Plan, Progress, Request, START, Start, State};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -21,22 +20,21 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 const UNTOUCHED_MAX: Duration = Duration::from_secs(600);
 
-/// An older server rejects an unknown path with 403 unless the user is an administrator. A user who really lacks a
-/// right learns which one from the client's own requests.
-fn is_unsupported(error: &Error) -> bool {
-    matches!(error, Error::NotFound(_) | Error::MethodNotAllowed(_) | Error::Forbidden(_))
-}
-
 fn is_transient(error: &Error) -> bool {
     matches!(error, Error::Unreachable(_) | Error::Server(_) | Error::TooManyRequests(_))
 }
 
+/// The server's own words name the objection, or the rights that it requires.
+fn explain(error: Error) -> anyhow::Error {
+    match error {
+        Error::Forbidden(status) | Error::NotFound(status) | Error::Conflict(status) => anyhow!(status.message),
+        error => error.into(),
+    }
+}
+
 /// The open and the recent operations, oldest first.
 pub async fn recent(api: &Api) -> Result<Vec<Progress>, Error> {
-    match api.request(&LIST, &()).await {
-        Err(error) if is_unsupported(&error) => Ok(Vec::new()),
-        listed => listed,
-    }
+    Ok(api.request(&LIST, &()).await.if_supported()?.unwrap_or_default())
 }
 
 pub struct Session<'a> {
@@ -86,31 +84,38 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// `None` if the leader cannot carry it out. A repeated request joins the first one.
-    pub async fn submit(&self, request: &Request, dry_run: bool) -> anyhow::Result<Option<Plan>> {
+    /// A repeated request joins the first one.
+    async fn submit(&self, request: &Request, dry_run: bool) -> Result<Plan, Error> {
         let mut id = self.id.lock().await;
         let start = Start { request: request.clone(), dry_run };
 
-        match Poller::new(POLL_INTERVAL, ELECTION_TIMEOUT)
-            .retry(|| self.api.request(&START, &start), is_transient)
-            .await
-        {
-            Ok(plan) => {
-                *id = plan.id;
-                Ok(Some(plan))
-            }
-            Err(error) if is_unsupported(&error) => Ok(None),
-            Err(error) => Err(admin::explain(error)),
+        let poller = Poller::new(POLL_INTERVAL, ELECTION_TIMEOUT);
+        let plan = poller.retry(|| self.api.request(&START, &start), is_transient).await?;
+        *id = plan.id;
+        Ok(plan)
+    }
+
+    /// Submits an upgrade or a deletion, and returns its ID. With `None`, the client has to carry it out, because a
+    /// server has no controllers, or COMPAT(0.4): runs such a release.
+    pub async fn delegate(&self, request: &Request) -> anyhow::Result<Option<u64>> {
+        match self.submit(request, false).await {
+            Err(Error::Unsupported(_) | Error::NotFound(_)) => Ok(None),
+            plan => Ok(plan.map_err(explain)?.id),
         }
     }
 
     /// Prints `preface` and the plan of a drain, a rebalance or a removal, and sees that through until the pods have
     /// moved.
     pub async fn move_pods(&self, request: &Request, dry_run: bool, preface: &str) -> anyhow::Result<()> {
-        let Some(plan) = self.submit(request, dry_run).await? else {
-            return local::move_pods(self.api, request, dry_run, preface, self.progress).await;
-        };
+        // A server that does not know the flag would ignore it.
+        if matches!(request, Request::Drain(drain) if drain.force)
+            && let Some(objection) =
+                self.api.capabilities().await?.objection("the server", Some(Capability::ForcedDrain))
+        {
+            bail!("--force is not available: {objection}");
+        }
 
+        let plan = self.submit(request, dry_run).await.map_err(explain)?;
         print_text(preface)?;
         Reporter::new(self.progress).print(&plan.lines)?;
         match plan.id {

@@ -1,8 +1,24 @@
 //! A read-only, executable file that is on no disk. Only Linux has one, and only Linux can run a new binary.
 
+use crate::binary::Binary;
+use anyhow::Context as _;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
+use std::time::Duration;
+
+const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The version that a binary prints, if it runs on this machine.
+pub async fn version(binary: &Binary) -> anyhow::Result<String> {
+    let program = InMemory::new(&binary.content)?;
+    let mut command = tokio::process::Command::new(program.path());
+    command.arg0("skiff").arg("--version").kill_on_drop(true);
+
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output()).await??;
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text.split_whitespace().nth(1).context("it prints no version")?.into())
+}
 
 pub struct InMemory(pub File);
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{Empty, StreamBody};
 use skiff_client::{Api, Error};
 use skiff_console::progress::Step;
-use skiff_procedures::{CallError, unreadiness};
+use skiff_maintenance::procedures::{CallError, unreadiness};
 use skiff_routes::operations::Target;
 use skiff_routes::upgrade::{ACT, Action, MachineAction, MachineStatus};
 use skiff_routes::{MachineKind, Route, Stream};

@@ -19,10 +19,11 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lock::UpgradeLock;
 use machine::{CONCURRENT_REQUESTS, Machine};
+use skiff_base::version::Release;
 use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_client::{Api, Error, Selector};
 use skiff_console::progress::ProgressArgs;
-use skiff_procedures::upgrade_order;
+use skiff_maintenance::procedures::upgrade_order;
 use skiff_routes::operations::{self, Line, Progress, State, UpgradeRequest};
 use skiff_routes::upgrade::{Action, MachineStatus, SERVERS, ServerList};
 use skiff_routes::{MachineKind, backup};
@@ -30,6 +31,7 @@ use std::time::Duration;
 
 /// How long a machine may be unhealthy before the upgrade starts, as after an interrupted one.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_WITH_UPGRADE: Release = Release(0, 2, 0);
 const UP_TO_DATE: &str = "every machine already runs this binary\n";
 
 pub struct Request {
@@ -102,7 +104,7 @@ pub async fn run(api: &Api, request: &Request) -> anyhow::Result<String> {
         // A rollback returns to the binaries that an interrupted run has replaced, which may be of an earlier release.
         let is_resumed = targets.iter().any(|target| target.machine.is_server() && target.status.previous.is_some());
         let was_delegated = earlier.is_some_and(|(progress, _)| progress.state != State::Done);
-        let may_delegate = (!is_resumed || was_delegated) && binaries.iter().all(rollout::continues_operations);
+        let may_delegate = !is_resumed || was_delegated;
 
         let upgrade = Upgrade { targets, trial: request.trial, lock: &lock, progress: request.progress };
         upgrade.run(&session, &entry_server, may_delegate).await
@@ -149,11 +151,15 @@ async fn summary(api: &Api, upgrade: &UpgradeRequest, switched_before: usize) ->
 
 /// Returns the name of the server behind `api`, and all servers.
 async fn list_servers(api: &Api) -> anyhow::Result<(String, Vec<Machine>)> {
-    let ServerList { server, servers } = api.request(&SERVERS, &()).await.map_err(|error| match error {
-        Error::Forbidden(_) => anyhow!(error).context("only a cluster administrator can upgrade the cluster"),
-        Error::NotFound(_) => anyhow!("the server at {}: {}", api.host(), machine::UNSUPPORTED),
-        _ => error.into(),
-    })?;
+    let ServerList { server, servers } = match api.request(&SERVERS, &()).await {
+        Err(Error::Unsupported(_)) if api.capabilities().await?.release() < Some(FIRST_WITH_UPGRADE) => {
+            bail!("the server at {}: {}", api.host(), machine::UNSUPPORTED)
+        }
+        Err(Error::Unsupported(_) | Error::Forbidden(_)) => {
+            bail!("only a cluster administrator can upgrade the cluster")
+        }
+        listed => listed?,
+    };
     Ok((
         server,
         servers.into_iter().map(|name| Machine { api: api.clone(), name, kind: MachineKind::Server }).collect(),
@@ -256,8 +262,28 @@ impl Upgrade<'_> {
             timeout_seconds: self.trial.timeout.as_secs(),
             min_ready_seconds: self.trial.min_ready.as_secs(),
         };
+        let may_delegate = may_delegate && !self.installs_old_release().await;
         rollout::run(session, upgrade.clone(), may_delegate, self.lock).await?;
         summary(api, &upgrade, 0).await
+    }
+
+    /// Whether a leader with the new binary would leave the upgrade where it is.
+    async fn installs_old_release(&self) -> bool {
+        let Some(Target { machine, binary, .. }) = self.targets.iter().find(|target| target.is_pending()) else {
+            return false;
+        };
+
+        // COMPAT(0.5): those machines do not report it. If this one cannot run the binary either, it is taken for a
+        // newer release, because a downgrade from there needs that release's own client.
+        let reported =
+            machine.call(Action::Status).await.ok().and_then(|mut status| status.versions.remove(&binary.sha256));
+        let version = match reported {
+            Some(version) => Ok(version),
+            None => in_memory::version(binary).await,
+        };
+
+        let version = version.inspect_err(|error| tracing::debug!("the new binary's version is unknown: {error:#}"));
+        version.ok().and_then(|version| Release::parse(&version)).is_some_and(|release| release < Release::PREVIOUS)
     }
 
     /// Stages the binaries and takes a backup.

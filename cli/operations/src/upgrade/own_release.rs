@@ -5,6 +5,7 @@ use crate::binary::{Binary, RELEASE_FILES};
 use crate::release::{self, Neighbours};
 use anyhow::ensure;
 use futures_util::future::join_all;
+use skiff_base::version::Release;
 use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_client::{Api, Selector};
 use skiff_console::progress::ProgressArgs;
@@ -30,7 +31,7 @@ pub async fn binaries(
         match status {
             Ok(status) => {
                 ensure!(
-                    !is_later(&status.version, own_version),
+                    Release::parse(&status.version) <= Release::parse(own_version),
                     "{server} runs {}, and this command is of the earlier release {own_version}; install the new \
                      release here first, or pass --binary to downgrade",
                     status.version
@@ -55,32 +56,9 @@ fn architecture_of_label(label: &str) -> Option<&'static str> {
     release.map(|(architecture, _)| *architecture)
 }
 
-/// Compares the numbers of two versions such as `0.4.0+340bf618`. Commits have no order.
-fn is_later(version: &str, other: &str) -> bool {
-    fn numbers(version: &str) -> Vec<u64> {
-        version.split(['.', '+', '-']).take(3).map_while(|number| number.parse().ok()).collect()
-    }
-
-    numbers(version) > numbers(other)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_higher_number_is_a_later_release() {
-        for (version, other, expected) in [
-            ("0.5.0+00000000", "0.4.0+ffffffff", true),
-            ("0.10.0+unknown", "0.9.1", true),
-            ("1.0.0-rc1+00000000", "0.9.0", true),
-            ("0.4.0+99999999", "0.4.0+11111111", false),
-            ("0.4.0", "0.4.1", false),
-            ("", "0.4.0", false),
-        ] {
-            assert_eq!(is_later(version, other), expected, "{version} and {other}");
-        }
-    }
 
     #[test]
     fn labels_have_the_architectures_of_go() {

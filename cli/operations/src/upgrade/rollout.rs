@@ -1,26 +1,20 @@
 //! Has the machines switched to their staged binaries: by the leader if every binary involved can continue that, and
-//! otherwise by the same steps in the client.
+//! otherwise by the same steps in the client. COMPAT(0.4): those releases cannot.
 
 use super::lock::UpgradeLock;
 use super::machine::{CONCURRENT_REQUESTS, Machine};
-use crate::binary::Binary;
 use crate::maintenance::Session;
 use crate::reporter::Reporter;
 use anyhow::bail;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
-use skiff_procedures::{Effect, Procedure, Response, Results, Rollout, Round};
-use skiff_routes::operations::{PROBE, Request, State, UpgradeRequest};
+use skiff_maintenance::procedures::{Effect, Procedure, Response, Results, Rollout, Round};
+use skiff_routes::operations::{Request, State, UpgradeRequest};
 use skiff_routes::upgrade::Action;
 use skiff_view::View;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The client may be unable to run the binary, so this looks for the route in its bytes.
-pub fn continues_operations(binary: &Binary) -> bool {
-    memchr::memmem::find(&binary.content, PROBE.endpoint.path.as_bytes()).is_some()
-}
 
 pub async fn run(
     session: &Session<'_>,
@@ -30,8 +24,8 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     lock.check().await?;
 
-    let plan = if may_delegate { session.submit(&Request::Upgrade(upgrade.clone()), false).await? } else { None };
-    match plan.and_then(|plan| plan.id) {
+    let delegated = if may_delegate { session.delegate(&Request::Upgrade(upgrade.clone())).await? } else { None };
+    match delegated {
         Some(id) => session.follow(id, Some(0), Duration::from_secs(upgrade.timeout_seconds)).await,
         None => run_here(session, upgrade, lock).await,
     }

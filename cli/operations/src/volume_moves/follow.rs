@@ -10,7 +10,7 @@ use skiff_client::kinds::{
 use skiff_client::{Api, Selector};
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
-use skiff_procedures::recovery::VolumeUsers;
+use skiff_maintenance::procedures::recovery::VolumeUsers;
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::replicated::image_of;
 use skiff_storage::volume_classes::Class;

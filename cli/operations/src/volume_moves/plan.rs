@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use skiff_client::Api;
 use skiff_console::units::binary_bytes;
 use skiff_disruption::{Disruption, Fate, Obstacle, PodCost, Question, cost};
-use skiff_procedures::is_transient;
+use skiff_maintenance::procedures::is_transient;
 use skiff_routes::volumes::{MOVE, MoveRequest};
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::volume_classes::Class;

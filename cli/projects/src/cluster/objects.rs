@@ -8,7 +8,7 @@ use skiff_client::kinds::{Decode, Namespace, NamespaceResourceScope, Pod, Resour
 use skiff_client::{Api, Collection, Patch, ResultExt as _, Selector, Watch};
 use skiff_compose::{PROJECT_LABEL, WORKLOADS, api_version};
 use skiff_json::{Value, json};
-use skiff_operations::denial::Denial;
+use skiff_objects::messages::Denial;
 use skiff_operations::failure::{During as _, Failure, Result, if_permitted};
 use skiff_operations::polling::Poller;
 use std::cell::RefCell;
@@ -197,8 +197,9 @@ impl Objects {
 
     pub async fn create_pod(&self, pod: &Value, is_dry_run: bool) -> Result<Value> {
         let create = || async { Ok(self.writable("Pod").await?.dry_run(is_dry_run).create(pod).await?) };
-        let lacks_account =
-            |failure: &Failure| failure.request().and_then(Denial::of) == Some(Denial::NoServiceAccount);
+        let lacks_account = |failure: &Failure| {
+            failure.request().and_then(skiff_client::Error::denial) == Some(Denial::NoServiceAccount)
+        };
 
         Poller::new(Duration::from_millis(20), ACCOUNT_TIMEOUT).retry(create, lacks_account).await
     }

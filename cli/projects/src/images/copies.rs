@@ -33,8 +33,7 @@ pub async fn store(objects: &Objects, reference: &str) -> anyhow::Result<Value> 
         namespace: objects.api.namespace.clone(),
         pull: Pull { reference: reference.into(), docker_config },
     };
-    let copy =
-        objects.api.copy_image(&request).await?.context("the server runs an earlier release; run `skiff upgrade`")?;
+    let copy = objects.api.copy_image(&request).await?;
 
     let mut found = in_cluster(objects, [copy.reference.clone()].into()).await.unwrap_or_default();
     found.remove(&copy.reference).context("the server cannot read the settings of its copy")

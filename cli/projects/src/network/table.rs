@@ -5,9 +5,9 @@ use anyhow::Context as _;
 use skiff_client::ResultExt as _;
 use skiff_routes::claims::{CHECK, Claims, Conflicts};
 
-/// `None` from servers of 0.5.0 and earlier, which respond to an unknown path with 404 or 403.
+/// `None` if the servers have no table of ports, or the user may not ask.
 pub async fn ask(objects: &Objects, claims: &Claims) -> anyhow::Result<Option<Conflicts>> {
     let response = objects.api.request(&CHECK.at(objects.api.namespace.as_str()), claims).await;
-    let response = response.if_found().if_permitted().context("checking that the ports and hosts are free")?;
+    let response = response.if_supported().if_permitted().context("checking that the ports and hosts are free")?;
     Ok(response.flatten())
 }

@@ -8,7 +8,7 @@ use crate::project::survey::Survey;
 use futures_util::{StreamExt as _, stream};
 use skiff_client::kinds::{Pod, PodSpecExt as _, ResourceExt as _, decode};
 use skiff_json::{Value, json};
-use skiff_operations::denial::Denial;
+use skiff_objects::messages::Denial;
 use skiff_operations::failure::{self, During as _, if_permitted};
 use skiff_operations::whatif::WhatIf;
 use skiff_scheduler::{NodeEvaluation, Obstacle};
@@ -116,7 +116,10 @@ async fn admit(objects: &Objects, workload: &Workload) -> failure::Result<Value>
     match objects.create_pod(&pod, true).await {
         // The pods that it replaces still count, and a controller may create what the user may not.
         Err(error)
-            if matches!(error.request().and_then(Denial::of), Some(Denial::QuotaExceeded | Denial::Unauthorized)) =>
+            if matches!(
+                error.request().and_then(skiff_client::Error::denial),
+                Some(Denial::QuotaExceeded | Denial::Unauthorized)
+            ) =>
         {
             Ok(pod)
         }

@@ -2,9 +2,9 @@
 
 use super::survey;
 use crate::observations::World;
+use crate::procedures::Refusal;
 use skiff_base::quorum::Quorum;
 use skiff_disruption::{Cost, Disruption, Fate, Hold, Limits, Note, PodCost, Promises, Question, cost};
-use skiff_procedures::Refusal;
 use skiff_routes::reboot::{History, Machine, Plan, PlannedMachine, Run, Selection, Step};
 use skiff_view::View;
 use std::collections::BTreeMap;
@@ -97,12 +97,8 @@ pub fn new_run(
     Run { started: world.now, selection, timeout_seconds, machines, history, ..Run::default() }
 }
 
-pub fn disruption(machine: &Machine) -> Disruption {
-    Disruption::Reboot { keeps_pods: machine.keeps_pods }
-}
-
 pub fn cost_of(machine: &Machine, view: &View, world: World<'_>) -> Cost {
-    cost(view, &Question { voters: &world.seen.voters, ..Question::new(disruption(machine), &machine.name, world.now) })
+    cost(view, &Question { voters: &world.seen.voters, ..Question::new(Disruption::Reboot, &machine.name, world.now) })
 }
 
 pub struct Forecast {
@@ -124,7 +120,7 @@ pub fn forecast(run: &Run, limits: Limits, world: World<'_>) -> Forecast {
     let mut objections = Vec::new();
     for machine in run.machines.iter().filter(|machine| matches!(machine.step, Step::Pending | Step::Draining)) {
         let cost = cost_of(machine, costs.last().map_or(world.view, |cost| &cost.after), world);
-        objections.extend(limits.objections(disruption(machine), &cost));
+        objections.extend(limits.objections(Disruption::Reboot, &cost));
         plan.machines.push(describe(&machine.name, &cost, world));
         costs.push(cost);
     }

@@ -3,11 +3,11 @@
 use super::plan::{self, Forecast};
 use super::turn::Turn;
 use crate::observations::{Needs, World};
+use crate::procedures::{Rebalancing, Refusal, Round, has_lasted};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Goal, Limits, PlannedMove, Promises, plan_rebalance};
 use skiff_health::planned::Planned;
-use skiff_procedures::{Rebalancing, Refusal, Round, has_lasted};
 use skiff_routes::operations::State;
 use skiff_routes::reboot::{Plan, Run, Selection, Step};
 use skiff_view::View;

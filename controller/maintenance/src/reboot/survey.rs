@@ -51,6 +51,9 @@ pub fn objection(target: &str, world: World<'_>) -> Option<String> {
     if let Some(older) = &seen.older_server {
         return Some(format!("server {older} runs an older release; run `skiff upgrade`"));
     }
+    if let Some(objection) = world.old_node() {
+        return Some(objection);
+    }
     if let Quorum::NeedsServer(down) = quorum::without(&seen.voters, target, Absence::Stops) {
         return Some(format!("server {down} is down, so the quorum needs machine {target}"));
     }

@@ -4,10 +4,11 @@ use super::decide::{self, Action, Boot, Facts};
 use super::site_ports::{Comparison, ServedPorts};
 use super::{plan, survey};
 use crate::observations::{Needs, World};
+use crate::procedures::{Effect, Round, has_lasted, recovery};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use skiff_disruption::Disruption;
 use skiff_disruption::{Drain, Fate, Limits, Promises};
-use skiff_procedures::{Effect, Round, has_lasted, recovery};
 use skiff_reconcile::serving::Ports;
 use skiff_routes::reboot::{Cancel, Machine, Run, Selection, Step, Stop};
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,7 +205,7 @@ impl Turn {
         }
 
         self.before = Some(before);
-        plan::sentences(limits.objections(plan::disruption(machine), &cost))
+        plan::sentences(limits.objections(Disruption::Reboot, &cost))
     }
 
     fn drain(
@@ -215,8 +216,7 @@ impl Turn {
         world: World<'_>,
     ) -> skiff_disruption::Step {
         let promises = promises.unwrap_or(&self.before.get_or_insert_default().promises);
-        let drain =
-            self.current.drain.get_or_insert_with(|| Drain::new(&machine.name, plan::disruption(machine), world.now));
+        let drain = self.current.drain.get_or_insert_with(|| Drain::new(&machine.name, Disruption::Reboot, world.now));
         let step = drain.step(world.view, promises, world.now);
 
         let mut notes = step.blocked.iter().chain(&step.waiting).chain(&step.lingering);

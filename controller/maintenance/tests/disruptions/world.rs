@@ -163,6 +163,7 @@ impl Cluster {
                 keeps_pods: true,
                 ..RebootStatus::default()
             };
+            self.seen.holdings.insert(name.clone(), Ok(Default::default()));
             self.seen.agents.insert(name.clone(), machine.down_until.map_or(Ok(agent), |_| Err("it is down".into())));
         }
         for voter in &mut self.seen.voters {

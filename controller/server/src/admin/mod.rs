@@ -9,6 +9,7 @@ use crate::{
     ServerState, alerts, backup, builds, claims, dns, encryption, health, history, images, logs, maintenance, settings,
     storage, timeline, virtual_ip, volumes,
 };
+use skiff_routes::capabilities::{self, Capabilities};
 use std::sync::Arc;
 
 pub fn router(server: &Arc<ServerState>) -> Router {
@@ -16,6 +17,7 @@ pub fn router(server: &Arc<ServerState>) -> Router {
     alerts::routes(&mut router);
     backup::routes(&mut router);
     builds::routes(&mut router);
+    router.json(&capabilities::GET, async |_| Ok(Capabilities::of_this_binary()));
     claims::routes(&mut router);
     debug::routes(&mut router);
     dns::api::routes(&mut router);

@@ -9,6 +9,7 @@ use skiff_routes::backup::DataItem;
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::replicated::image_of;
 use skiff_view::{Key, View};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -64,6 +65,20 @@ pub(super) async fn list(server: &ServerState) -> anyhow::Result<Vec<(DataItem, 
         item.is_node_down = !item.node.is_empty() && !is_node_up(server, &item.node);
     }
     Ok(items)
+}
+
+/// The paths of a node's folders that hold data, including those that a Compose service has only just begun to use.
+pub(crate) async fn folders_on(server: &ServerState, node: &str) -> anyhow::Result<BTreeSet<String>> {
+    let items = list(server).await?.into_iter().map(|(item, _)| item);
+    let recorded = items.filter(|item| item.is_folder && item.node == node && !item.is_excluded);
+    let mut paths: BTreeSet<_> = recorded.map(|item| item.name).collect();
+
+    let view = server.view.read();
+    let in_pods = folders::find_in_pods(server, &view).await?.into_values();
+    let of_services =
+        in_pods.filter(|found| found.folder.node == node && !found.is_excluded && !found.services.is_empty());
+    paths.extend(of_services.map(|found| found.folder.path));
+    Ok(paths)
 }
 
 pub(super) fn is_node_up(server: &ServerState, node: &str) -> bool {

@@ -161,7 +161,7 @@ async fn is_named(server: &ServerState, folder: &Folder) -> anyhow::Result<bool>
     Ok(false)
 }
 
-async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Records> {
+pub(super) async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Records> {
     let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("pods are not served")?;
     let client = server.client()?;
     let keys: Vec<_> = writers(view).map(|(key, pod)| (key.clone(), pod.node.clone())).collect();

@@ -22,6 +22,7 @@ mod upload;
 mod worker;
 
 pub(crate) use api::routes;
+pub(crate) use data::folders_on;
 pub(crate) use folders::run as track_folders;
 pub(crate) use scheduled::run;
 pub(crate) use status::{metrics, of_cluster as cluster_status, publish_status};

@@ -8,6 +8,7 @@ use axum::body::Body;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, Select, UserInfo};
 use skiff_json::Value;
+use skiff_objects::messages::Denial;
 use skiff_routes::agent::{BUILD, CAN_BUILD};
 use skiff_routes::{Route, Stream};
 use skiff_types::meta;
@@ -32,16 +33,9 @@ enum Remedy {
 impl Remedy {
     /// Each is tried once.
     fn of(status: &Status, tried: &[Remedy]) -> Option<Remedy> {
-        let message = status.message.as_str();
-        let is_from_policy = ["violates PodSecurity", "ValidatingAdmissionPolicy '", "denied the request"]
-            .into_iter()
-            .any(|words| message.contains(words));
-
-        let remedy = match status.code {
-            400..=499 if is_from_policy => Remedy::Restrict,
-            403 if message.contains("exceeded quota: ") || message.contains("looking up service account") => {
-                Remedy::Wait
-            }
+        let remedy = match Denial::of(status.code, &status.message)? {
+            Denial::PodSecurity | Denial::Policy(_) | Denial::Webhook if status.code < 500 => Remedy::Restrict,
+            Denial::QuotaExceeded | Denial::NoServiceAccount => Remedy::Wait,
             _ => return None,
         };
         (!tried.contains(&remedy)).then_some(remedy)

@@ -15,9 +15,13 @@ use tonic::transport::Channel;
 
 pub(crate) fn routes(router: &mut Router) {
     router.json(&UNCOPIED, async |call| {
-        let held = survey(&call.server).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
-        Ok(uncopied(&held))
+        only_copies(&call.server).await.map_err(|error| Status::service_unavailable(error.to_string()))
     });
+}
+
+/// The images that each server alone has.
+pub(crate) async fn only_copies(server: &Arc<ServerState>) -> Result<ByServer, NodeApiError> {
+    Ok(uncopied(&survey(server).await?))
 }
 
 async fn survey(server: &Arc<ServerState>) -> Result<ByServer, NodeApiError> {

@@ -14,6 +14,7 @@ use skiff_apiserver::UserInfo;
 use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_maintenance::{Accepted, Claim, Needs, Refusal, Requester, progress, submit};
 use skiff_routes::Empty;
+use skiff_routes::capabilities::Capability;
 use skiff_routes::operations::{CANCEL, LIST, PROBE, Plan, Progress, RESTORE, Request, RestoreClaim, START, Start};
 
 pub(super) fn routes(router: &mut Router) {
@@ -40,22 +41,47 @@ fn require(is_allowed: bool) -> Result<(), Status> {
     if is_allowed { Ok(()) } else { Err(Status::forbidden("", "", "", message)) }
 }
 
-fn unsupported(server: &str) -> Status {
-    Status::failure(404, "NotFound", format!("server {server} runs an older release, or no controllers"))
+/// With this status, a client carries out an upgrade or a deletion by itself.
+fn unsupported(message: String) -> Status {
+    Status::failure(404, "NotFound", message)
+}
+
+fn without_controllers(server: &str) -> Status {
+    unsupported(format!("server {server} runs with --no-controllers, so it cannot lead this operation"))
 }
 
 fn ensure_controllers(server: &ServerState) -> Result<(), Status> {
-    if server.options.controllers { Ok(()) } else { Err(unsupported(&server.options.name)) }
+    if server.options.controllers { Ok(()) } else { Err(without_controllers(&server.options.name)) }
 }
 
 /// Any server may become the leader. One that is down is given the benefit of the doubt.
-pub(super) async fn ensure_supported(server: &ServerState) -> Result<(), Status> {
-    ensure_controllers(server)?;
-
+pub(super) async fn ensure_supported(server: &ServerState, needed: Option<Capability>) -> Result<(), Status> {
     let members = server.store.members();
+    let stated = join_all(members.iter().map(|member| machines::capabilities(server, &member.name))).await;
+
+    for (member, stated) in members.iter().zip(stated) {
+        if let Some(objection) = stated.and_then(|stated| stated.objection(&format!("server {}", member.name), needed))
+        {
+            return Err(unsupported(objection));
+        }
+    }
+    Ok(())
+}
+
+/// An upgrade and a deletion change the leader, so every server must be able to continue them.
+async fn ensure_led(server: &ServerState, request: &Request) -> Result<(), Status> {
+    let leader = server.store.leadership().borrow().leader;
+    let mut members = server.store.members();
+    if !matches!(request, Request::Upgrade(_) | Request::Deletion { .. }) {
+        members.retain(|member| Some(member.id) == leader);
+    }
+
+    if members.iter().any(|member| member.name == server.options.name) {
+        ensure_controllers(server)?;
+    }
     let probes = join_all(members.iter().map(|member| machines::probe(server, &member.name, &PROBE))).await;
-    let older = members.iter().zip(probes).find(|(_, probe)| *probe == Probe::Older);
-    older.map_or(Ok(()), |(member, _)| Err(unsupported(&member.name)))
+    let unable = members.iter().zip(probes).find(|(_, probe)| *probe == Probe::Unable);
+    unable.map_or(Ok(()), |(member, _)| Err(without_controllers(&member.name)))
 }
 
 async fn list(Call { server, may, .. }: Call<()>) -> Result<Vec<Progress>, Status> {
@@ -75,13 +101,21 @@ async fn start(call: Call<Start>) -> Result<Plan, Status> {
 
     require(rights::may_start(&may, &start.request, start.dry_run).await)?;
     ensure_started(&server).await?;
-    ensure_supported(&server).await?;
+    let is_forced = matches!(&start.request, Request::Drain(drain) if drain.force);
+    ensure_supported(&server, is_forced.then_some(Capability::ForcedDrain)).await?;
+    ensure_led(&server, &start.request).await?;
 
     // The slow observations come first, so that the leader's own writes seldom interfere.
     let mut seen = observe::from_memory(&server);
-    let servers = matches!(start.request, Request::Removal { .. });
+    let removed = match &start.request {
+        Request::Removal { drain, .. } => vec![drain.node.clone()],
+        _ => Vec::new(),
+    };
+    let servers = !removed.is_empty();
     let other_work = !matches!(start.request, Request::Upgrade(_) | Request::Deletion { .. });
-    observe::add(&server, Needs { servers, other_work, ..Needs::default() }, &mut seen).await.map_err(status_of)?;
+    observe::add(&server, Needs { servers, other_work, removed, ..Needs::default() }, &mut seen)
+        .await
+        .map_err(status_of)?;
 
     loop {
         let stored = Stored::read(&server).await.map_err(status_of)?;

@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
 use skiff_routes::Route;
 use skiff_routes::agent::{REBOOT, REBOOT_STATUS, RebootStatus};
+use skiff_routes::capabilities::Capabilities;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -51,8 +52,8 @@ pub async fn request_reboot(server: &ServerState, node: &str, boot_id: &str) -> 
 pub enum Probe {
     Well,
     Down,
-    /// It lacks the route, so it would not continue that work as the leader.
-    Older,
+    /// It rejects the route, so it would not continue that work as the leader.
+    Unable,
 }
 
 pub async fn probe<R>(server: &ServerState, name: &str, route: &Route<(), R>) -> Probe {
@@ -62,7 +63,18 @@ pub async fn probe<R>(server: &ServerState, name: &str, route: &Route<(), R>) ->
 
     match timeout(SERVER_TIMEOUT, relay::request(server, name, USER, route, &())).await {
         Ok(Ok(response)) if response.status().is_success() => Probe::Well,
-        Ok(Ok(response)) if response.status() == StatusCode::NOT_FOUND => Probe::Older,
+        Ok(Ok(response)) if response.status() == StatusCode::NOT_FOUND => Probe::Unable,
         _ => Probe::Down,
     }
+}
+
+/// `None` if the server does not respond.
+pub async fn capabilities(server: &ServerState, name: &str) -> Option<Capabilities> {
+    if name == server.options.name {
+        return Some(Capabilities::of_this_binary());
+    }
+
+    let query =
+        async { anyhow::Ok(timeout(SERVER_TIMEOUT, relay::client(server, name, USER)?.capabilities()).await??) };
+    query.await.inspect_err(|error| tracing::debug!(server = name, "cannot read its capabilities: {error:#}")).ok()
 }

@@ -5,6 +5,7 @@
 
 mod act;
 mod api;
+mod holdings;
 mod machines;
 mod observe;
 mod reboot_api;

@@ -1,8 +1,8 @@
 //! Collects the observations that a decision needs, and runs the decision off the async threads.
 
 use super::machines::{self, Probe};
-use super::site_ports;
 use super::window::Window;
+use super::{holdings, site_ports};
 use crate::operations::{claims, stored};
 use crate::{ServerState, dns, storage, virtual_ip};
 use anyhow::Result;
@@ -13,6 +13,7 @@ use skiff_maintenance::{Needs, Observations, World};
 use skiff_routes::reboot::PROBE;
 use skiff_view::Key;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The current or next opening. `None` if the cluster has no window.
@@ -35,7 +36,7 @@ pub fn from_memory(server: &ServerState) -> Observations {
     }
 }
 
-pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) -> Result<()> {
+pub async fn add(server: &Arc<ServerState>, needs: Needs, seen: &mut Observations) -> Result<()> {
     if needs.other_work {
         seen.is_upgrade_locked = claims::is_upgrade_locked(server).await?;
         seen.changing_storage = storage::changing_machines(server).await;
@@ -48,6 +49,12 @@ pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) ->
     let are_away = !seen.agents.is_empty() && seen.agents.values().all(Result::is_err);
     if needs.servers && !are_away {
         probe_voters(server, seen).await;
+    }
+    for name in needs.removed {
+        let is_running_server =
+            seen.voters.iter().any(|voter| voter.name == name && voter.is_up) || seen.learners.contains(&name);
+        let found = holdings::of(server, &name, is_running_server).await;
+        seen.holdings.insert(name, found.map_err(|error| format!("{error:#}")));
     }
     if let Some(name) = needs.storage_objection
         && !are_away
@@ -91,7 +98,7 @@ async fn probe_voters(server: &ServerState, seen: &mut Observations) {
 
     for (voter, probe) in seen.voters.iter_mut().zip(probes) {
         voter.is_up = probe != Probe::Down;
-        if probe == Probe::Older {
+        if probe == Probe::Unable {
             seen.older_server = Some(voter.name.clone());
         }
     }

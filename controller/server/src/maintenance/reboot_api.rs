@@ -41,8 +41,8 @@ async fn change_on_leader(
     may_forward: bool,
 ) -> Result<Reply<Overview>, Status> {
     ensure_started(&server).await?;
-    if matches!(request, Request::Start { no_downtime: true, .. }) {
-        ensure_supported(&server).await?;
+    if matches!(request, Request::Start { .. }) {
+        ensure_supported(&server, None).await?;
     }
 
     let leadership = server.store.leadership().borrow().clone();

@@ -38,7 +38,7 @@ fn unavailable(error: skiff_client::Error) -> Status {
     Status::service_unavailable(format!("{error:#}"))
 }
 
-fn client(server: &ServerState, name: &str, user: &str) -> Result<Api, Status> {
+pub(crate) fn client(server: &ServerState, name: &str, user: &str) -> Result<Api, Status> {
     let member = server.store.members().into_iter().find(|member| member.name == name);
     let member = member.ok_or_else(|| Status::bad_request(format!("the cluster has no server {name:?}")))?;
 

@@ -8,6 +8,7 @@ use skiff_api::kinds;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_disruption::Obstacle;
 use skiff_json::json;
+use skiff_objects::messages::Denial;
 use skiff_reconcile::moves::Workload;
 use skiff_reconcile::{Action, account};
 use skiff_view::{Pod, View};
@@ -37,7 +38,8 @@ pub async fn rejection(client: &Client, view: &View, pod: &Pod) -> Option<Obstac
     let status = client.dry_run_create(controller, &pods, &key.namespace, object).await.err()?;
 
     // A quota still charges the pod itself, and the cost function has checked the rest.
-    let is_verdict = matches!(status.code, 400 | 403 | 422 | 500) && !status.message.contains("exceeded quota: ");
+    let is_over_quota = Denial::of(status.code, &status.message) == Some(Denial::QuotaExceeded);
+    let is_verdict = matches!(status.code, 400 | 403 | 422 | 500) && !is_over_quota;
     is_verdict.then(|| Obstacle::Rejected(status.message.clone()))
 }
 

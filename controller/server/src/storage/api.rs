@@ -27,7 +27,7 @@ pub(crate) fn routes(router: &mut Router) {
     });
 }
 
-async fn current_status(server: &ServerState) -> Result<Status> {
+pub(crate) async fn current_status(server: &ServerState) -> Result<Status> {
     Ok(match stored::load(&server.client()?).await? {
         Some((spec, _)) => status::describe(&machines::gather(server, spec).await),
         None if server.view.read().storage_machines().is_empty() => status::disabled(),

@@ -11,7 +11,7 @@ mod one_network;
 mod stored;
 mod task;
 
-pub(crate) use api::{changing_machines, routes};
+pub(crate) use api::{changing_machines, current_status, routes};
 pub(crate) use failover::run as fail_over;
 pub(crate) use faults::run as watch_machines;
 pub(crate) use guards::{missing_copies, objection_to_stop, run as guard_drains};

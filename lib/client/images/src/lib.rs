@@ -2,5 +2,6 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod chunks;
 pub mod registries;
 pub mod transfer;

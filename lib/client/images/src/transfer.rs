@@ -2,9 +2,9 @@
 //!
 //! Agents use it to fetch images from servers, and servers to fetch from each other.
 
+use crate::chunks::{self, ChunkReader, MAX_CHUNKS_IN_FLIGHT};
 use anyhow::Context as _;
 use skiff_client::grpc;
-use skiff_client::images::chunks::{self, ChunkReader, MAX_CHUNKS_IN_FLIGHT};
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::{Digest, NamedManifest, ProgressMeter};
 use skiff_runtime::{ImageRecord, ImageStore};

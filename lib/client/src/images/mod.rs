@@ -1,7 +1,6 @@
-//! The images in the cluster's registry. Each operation falls back to the gRPC call of an older server.
+//! The images in the cluster's registry.
 
 mod catalog;
-pub mod chunks;
 mod download;
 mod session;
 mod upload;

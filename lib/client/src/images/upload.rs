@@ -1,14 +1,10 @@
 //! Uploads images to the cluster. Only the blobs that it lacks are sent, and the names change last.
 
-use super::catalog::record_of;
-use super::chunks::{self, MAX_CHUNKS_IN_FLIGHT};
 use super::session::Session;
 use crate::api::Api;
 use crate::error::{Error, Result};
-use crate::grpc;
 use anyhow::{Context as _, ensure};
-use futures_util::StreamExt as _;
-use skiff_oci::archive::{self, ImageArchive, NamedManifest};
+use skiff_oci::archive::{ImageArchive, NamedManifest};
 use skiff_oci::blobs::{Blobs, OnBytes};
 use skiff_oci::{Digest, manifest};
 use skiff_routes::images::{self, ImageRecord, Naming, Offer, Plan};
@@ -16,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
-use tokio_stream::wrappers::ReceiverStream;
 
 /// An upload continues after a broken connection, or after it took so long that the server dropped its first blobs.
 const ATTEMPTS_MAX: usize = 3;
@@ -53,10 +48,7 @@ impl Api {
             }
         };
 
-        match self.if_images_supported(response)? {
-            Some(records) => Ok(records),
-            None => upload.send_by_grpc(self).await,
-        }
+        self.plain(self.explained(&images::PLAN.endpoint, response).await)
     }
 }
 
@@ -123,23 +115,5 @@ impl Upload {
         }
 
         session.request(&images::PUBLISH, &names).await
-    }
-
-    async fn send_by_grpc(self, api: &Api) -> anyhow::Result<Vec<ImageRecord>> {
-        let Upload { blobs, images, on_bytes } = self;
-        let (sender, receiver) = tokio::sync::mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
-        let writer = tokio::task::spawn_blocking(move || {
-            let referenced: BTreeSet<_> = images.iter().flat_map(|image| image.closure.clone()).collect();
-            let included: Vec<_> = referenced.into_iter().filter(|digest| blobs.blob(digest).is_ok()).collect();
-            let index: Vec<_> = images.into_iter().map(|image| (image.manifest, vec![image.reference])).collect();
-            archive::write(&*blobs, &index, &included, &mut chunks::writer(sender))
-        });
-
-        let stream = ReceiverStream::new(receiver).inspect(move |chunk| on_bytes(chunk.data.len() as u64)).boxed();
-        let response = grpc::client(api.grpc()?).put_image(stream).await;
-        let list = response.map_err(|status| api.explain_older(&status))?.into_inner();
-
-        writer.await??;
-        Ok(list.images.into_iter().map(record_of).collect())
     }
 }

@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use skiff_base::atomic::{AtomicFile, Durability};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,16 @@ impl Files {
     pub fn list(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_sha256(name)).collect()
+    }
+
+    /// Holds the version that a staged binary has printed.
+    pub fn version(&self, sha256: &str) -> PathBuf {
+        self.dir.join(format!("version-{sha256}"))
+    }
+
+    pub fn versions(&self) -> BTreeMap<String, String> {
+        let staged = self.list().into_iter();
+        staged.filter_map(|sha256| fs::read_to_string(self.version(&sha256)).ok().map(|text| (sha256, text))).collect()
     }
 
     /// A hard link to the binary on trial. Its name becomes the process name.

@@ -55,6 +55,7 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
         architecture: std::env::consts::ARCH.into(),
         sha256: running_digest.into(),
         staged: files.list(),
+        versions: files.versions(),
         previous: std::fs::read_to_string(files.predecessor(running_digest)).ok(),
         is_on_trial: is_same_file(&files.trial(), RUNNING.as_ref()),
         is_watched: files.is_locked(),

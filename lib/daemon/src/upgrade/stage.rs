@@ -27,7 +27,7 @@ pub async fn receive<B: AsRef<[u8]>, E: std::fmt::Display>(
     let stored = async {
         let actual = write(&partial, body).await.with_context(|| format!("writing {}", partial.display()))?;
         ensure!(actual == sha256, "the file arrived with the SHA-256 {actual} instead of {sha256}; try again");
-        check(&partial).await?;
+        std::fs::write(files.version(sha256), check(&partial).await?)?;
         Ok(std::fs::rename(&partial, path)?)
     };
     stored.await.inspect_err(|_| drop(std::fs::remove_file(&partial)))
@@ -54,7 +54,8 @@ async fn write<B: AsRef<[u8]>, E: std::fmt::Display>(
     Ok(hex::encode(hash.finalize()))
 }
 
-async fn check(path: &Path) -> anyhow::Result<()> {
+/// Returns the binary's version.
+async fn check(path: &Path) -> anyhow::Result<String> {
     let version = run(path, &["--version"]).await.context("the binary does not run here")?;
     let message = String::from_utf8_lossy(&version.stderr);
     ensure!(version.status.success(), "the binary does not run here ({}): {}", version.status, message.trim());
@@ -62,7 +63,7 @@ async fn check(path: &Path) -> anyhow::Result<()> {
     // Such a release could never confirm its trial.
     let has_upgrade = run(path, &["upgrade", "--help"]).await?.status.success();
     ensure!(has_upgrade, "the binary is from a release without `skiff upgrade`; install it by hand on each machine");
-    Ok(())
+    Ok(String::from_utf8_lossy(&version.stdout).split_whitespace().nth(1).unwrap_or_default().into())
 }
 
 async fn run(path: &Path, arguments: &[&str]) -> anyhow::Result<Output> {

@@ -4,6 +4,7 @@
 
 use crate::registry::Kind;
 use skiff_json::{Map, Value, json};
+use skiff_objects::messages::EXCEEDED_QUOTA;
 use skiff_objects::pod_resources::pod_total;
 use skiff_objects::pod_resources::qos_class;
 use skiff_objects::quota::{QuotaRules, Usage, as_value};
@@ -285,7 +286,7 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
         .collect();
     if !exceeded.is_empty() {
         return Err(format!(
-            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
+            "{EXCEEDED_QUOTA}{name}, requested: {}, used: {}, limited: {}",
             format_amounts(&delta, &exceeded),
             format_amounts(&used, &exceeded),
             format_amounts(&hard, &exceeded)

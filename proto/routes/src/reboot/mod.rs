@@ -26,7 +26,6 @@ pub enum Request {
         selection: Selection,
         timeout_seconds: u64,
         dry_run: bool,
-        /// An earlier release ignores it, which [`Plan::is_enforced`] shows.
         #[serde(default)]
         no_downtime: bool,
         /// The user's name, which the first server fills in.
@@ -56,7 +55,7 @@ pub struct Plan {
     pub notes: Vec<String>,
     /// How long the cluster's last reboot took.
     pub reboot_seconds: Option<u64>,
-    /// The leader interrupts nothing that the plan does not name.
+    /// The leader interrupts nothing that the plan does not name. COMPAT(0.5): only those clients read it.
     pub is_enforced: bool,
 }
 

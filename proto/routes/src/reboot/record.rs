@@ -62,7 +62,7 @@ pub struct Machine {
     pub was_cordoned: bool,
     /// The number of ready pods that each of the machine's workloads had in the cluster, by UID.
     pub ready_before: BTreeMap<String, usize>,
-    /// Its agent starts the pods that stay on it again.
+    /// Its agent starts the pods that stay on it again. COMPAT(0.5): only those leaders read it.
     pub keeps_pods: bool,
     /// Why an unattended run has left it out.
     pub skipped_because: Option<String>,

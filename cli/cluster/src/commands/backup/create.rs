@@ -110,8 +110,8 @@ async fn report_export(
         volumes: consistent.map(|volume| volume.name.clone()).collect(),
     };
 
-    // An older server counts no such backup.
-    api.request(&EXPORTED, &export).await.if_found()?;
+    // COMPAT(0.3): those servers count no such backup.
+    api.request(&EXPORTED, &export).await.if_supported()?;
     Ok(())
 }
 

@@ -3,13 +3,14 @@
 //! The Node is deleted last, so a repeated command still finds a machine that it has already uninstalled.
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use skiff_base::quorum::{self, Absence, Quorum, Voter};
+use skiff_base::quorum::Voter;
 use skiff_client::kinds::{Node, NodeExt as _, Pod, ResourceExt as _};
 use skiff_client::{Api, ResultExt as _};
+use skiff_compose_proto::folders::{service_of, written_by};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::progress::ProgressArgs;
-use skiff_disruption::{Disruption, Question, StorageCost, cost};
 use skiff_health::text::names;
+use skiff_maintenance::losses::{self, Connections, Holdings, Leaving};
 use skiff_operations::connection::KubeconfigArgs;
 use skiff_operations::hosts::control::{Server, State};
 use skiff_operations::hosts::host::{Facts, Host, Unreachable, is_same_cluster};
@@ -17,13 +18,11 @@ use skiff_operations::hosts::kubeconfig::{UserConfig, first_responding, update_s
 use skiff_operations::hosts::ssh::{Destination, quote};
 use skiff_operations::maintenance::Session;
 use skiff_operations::polling::Poller;
-use skiff_operations::relays::{ADD_RELAY, dependent_pair};
 use skiff_operations::whatif::WhatIf;
 use skiff_operations::{drain, images, node_networks, storage};
 use skiff_routes::operations::{DrainRequest, Request};
-use skiff_storage::local_volumes::LocalVolume;
-use skiff_view::claims::claim_of;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -110,10 +109,14 @@ async fn remove_lost(destination: &Destination, api: &Api, state: &State, option
     delete(&Session::new(api, options.progress), state, name, options).await
 }
 
-fn has_address(state: &State, name: &str, hostname: &str) -> bool {
+fn addresses(state: &State, name: &str) -> Vec<IpAddr> {
     let mut addresses = [state.addresses(name, "InternalIP"), state.addresses(name, "ExternalIP")].concat();
     addresses.extend(state.server(name).and_then(Server::address).map(|address| address.ip()));
-    name == hostname || hostname.parse().is_ok_and(|ip| addresses.contains(&ip))
+    addresses
+}
+
+fn has_address(state: &State, name: &str, hostname: &str) -> bool {
+    name == hostname || hostname.parse().is_ok_and(|ip| addresses(state, name).contains(&ip))
 }
 
 async fn remove_reachable(host: &Host, api: &Api, state: &State, options: &Options) -> anyhow::Result<()> {
@@ -197,111 +200,38 @@ fn identify(facts: &Facts, api: &Api, state: &State) -> anyhow::Result<Option<St
     Ok(own.map(String::from))
 }
 
-/// What the removal of a server would do to the others, if it is harmful.
-fn quorum_loss(servers: &[Server], name: &str) -> Option<String> {
-    servers.iter().find(|server| server.name == name && server.is_voter())?;
-    let voters = servers.iter().filter(|server| server.is_voter());
-    let voters: Vec<_> = voters.map(|server| Voter { name: server.name.clone(), is_up: server.is_up() }).collect();
-
-    match quorum::without(&voters, name, Absence::Leaves) {
-        Quorum::Kept => None,
-        Quorum::TooFewServers => Some(format!(
-            "{name} is the last server, so this DELETES THE CLUSTER; add another server first, or take a backup"
-        )),
-        Quorum::NeedsServer(other) => Some(format!(
-            "the cluster would LOSE ITS QUORUM, because {other} is down; start it, or run `skiff cluster remove --lost {other}`"
-        )),
-    }
-}
-
-/// Describes the running agents that reach no server but this one, if there are any.
-async fn stranded_agents(api: &Api, state: &State, name: &str) -> Option<String> {
-    let others: Vec<_> = state.voters().filter(|server| server.name != name).filter_map(Server::address).collect();
+/// The agents' connections to the servers, and the agents that do not report theirs.
+async fn connections(api: &Api, state: &State, name: &str) -> (Connections, Vec<String>) {
     let agents = state.nodes.iter().filter(|node| node.is_ready() && state.server(node.name()).is_none());
-    let networks = node_networks::read(api, &Vec::from_iter(agents.map(Node::name))).await;
-
-    let remains = |connection: &skiff_routes::checkup::ServerConnection| {
-        others.iter().any(|other| other.ip() == connection.advertised)
-            && (connection.dialed == connection.advertised || !has_address(state, name, &connection.dialed.to_string()))
+    let others = state.voters().filter(|server| server.name != name);
+    let mut connections = Connections {
+        other_servers: others.filter_map(Server::address).collect(),
+        own_addresses: addresses(state, name),
+        ..Connections::default()
     };
-    let mut stranded = Vec::new();
+
     let mut unknown = Vec::new();
-    for (agent, network) in &networks {
+    for (agent, network) in node_networks::read(api, &Vec::from_iter(agents.map(Node::name))).await {
         match network {
-            Ok(network) if network.servers.iter().any(remains) => {}
-            Ok(_) => stranded.push(agent.as_str()),
-            Err(_) => unknown.push(agent.as_str()),
+            Ok(network) => _ = connections.of_agents.insert(agent, network.servers),
+            Err(_) => unknown.push(agent),
         }
     }
-
-    if stranded.is_empty() {
-        if !unknown.is_empty() {
-            eprintln!("warning: cannot tell whether these agents reach another server: {}", names(unknown));
-        }
-        return None;
-    }
-
-    let addresses: Vec<_> = others.iter().map(ToString::to_string).collect();
-    Some(format!(
-        "{name} is the ONLY SERVER that {} can reach; allow connections from there to {}, or give a server behind NAT \
-         a --node-external-ip",
-        names(stranded),
-        addresses.join(" and ")
-    ))
+    (connections, unknown)
 }
 
-/// The data and the paths that only this node has, each with the way to save it.
-async fn node_losses(api: &Api, name: &str, is_drainable: bool, options: &Options) -> anyhow::Result<Vec<String>> {
-    let mut losses = Vec::new();
-    let cluster = WhatIf::load(api).await?;
-    let view = &cluster.view;
-
-    let replicated = storage::status_if_enabled(api).await?;
-    let question = Question::new(Disruption::Removal, name, jiff::Timestamp::now());
-    let cost = cost(view, &Question { storage: replicated.as_ref(), ..question });
-
-    let (movable, fixed): (Vec<_>, Vec<_>) =
-        cost.only_copies.iter().partition(|volume| LocalVolume::of(volume).is_some());
-    for volume in fixed.iter().filter(|volume| claim_of(volume).is_some()) {
-        losses.push(format!("{name} has the ONLY COPY of the PersistentVolume {}; move its data first", volume.name()));
-    }
-
-    let volumes = movable.len();
-    if volumes > 0 && !(is_drainable && options.move_volumes) {
-        let fix = if is_drainable { "pass --move-volumes" } else { "volumes can move only while their node is Ready" };
-        let volumes = skiff_types::plural::count(volumes, "volume");
-        losses.push(format!("{name} has the ONLY COPY of {volumes} (see `skiff volume ls`); {fix}"));
-    }
+/// The node's folders that its Compose services write to, and those that backups know of, which include those of
+/// stopped services and other `hostPath` volumes.
+async fn folders(api: &Api, cluster: &WhatIf, name: &str) -> anyhow::Result<BTreeSet<String>> {
+    let status = api.request(&skiff_routes::backup::STATUS, &()).await.context("listing the cluster's data")?;
+    let recorded = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
+    let mut paths: BTreeSet<_> = recorded.map(|folder| folder.name).collect();
 
     let decode = |(key, _)| cluster.object(key).map(skiff_client::kinds::decode);
-    let pods: Vec<Pod> = view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
-    let services = pods.iter().filter(|pod| skiff_compose_proto::folders::service_of(pod).is_some());
-    let mounts = services.flat_map(skiff_compose_proto::folders::written_by).filter(|mount| !mount.is_excluded);
-    let mut paths = recorded_folders(api, name).await?;
-    paths.extend(mounts.map(|mount| mount.path));
-    for path in paths {
-        losses.push(format!("{name} has the ONLY COPY of the folder {path}; move the folder and its workload first"));
-    }
-
-    if cost.storage == Some(StorageCost::LosesCopy) {
-        losses.push(format!(
-            "{name} has a copy of the replicated volumes; run `skiff storage add NEW --replace {name}` or `skiff storage \
-             remove {name}` first"
-        ));
-    }
-
-    if let Some((one, other)) = dependent_pair(view, name) {
-        losses.push(format!("{name} is the ONLY RELAY between the pods on {one} and {other}; {ADD_RELAY}"));
-    }
-    Ok(losses)
-}
-
-/// The node's folders that backups know of, which include those of stopped services and other `hostPath` volumes.
-async fn recorded_folders(api: &Api, name: &str) -> anyhow::Result<BTreeSet<String>> {
-    let status = api.request(&skiff_routes::backup::STATUS, &()).await.context("listing the cluster's data")?;
-
-    let folders = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
-    Ok(folders.map(|folder| folder.name).collect())
+    let pods: Vec<Pod> = cluster.view.pods_on(name).map(decode).collect::<Result<_, _>>()?;
+    let mounts = pods.iter().filter(|pod| service_of(pod).is_some()).flat_map(written_by);
+    paths.extend(mounts.filter(|mount| !mount.is_excluded).map(|mount| mount.path));
+    Ok(paths)
 }
 
 /// Fails if the cluster would lose something, unless the user has passed `--force` and confirms.
@@ -312,23 +242,34 @@ async fn check_losses(
     is_drainable: bool,
     options: &Options,
 ) -> anyhow::Result<()> {
-    let mut losses = Vec::from_iter(quorum_loss(&state.servers, name));
-    if losses.is_empty() && state.server(name).is_some_and(Server::is_up) {
+    let voters = state.voters().map(|server| Voter { name: server.name.clone(), is_up: server.is_up() });
+    let voters: Vec<_> = voters.collect();
+    let mut holdings = Holdings::default();
+
+    if losses::of_quorum(&voters, name).is_none() && state.server(name).is_some_and(Server::is_up) {
         let poller = Poller::new(POLL_INTERVAL, IMAGES_TIMEOUT);
-        losses.extend(poller.watch(|| images::loss_without(api, name), Option::is_none).await?);
+        holdings.images = poller.watch(|| images::only_on(api, name), BTreeSet::is_empty).await?;
 
         let poller = Poller::new(POLL_INTERVAL, CONNECTIONS_TIMEOUT);
-        losses.extend(poller.repeat(|| stranded_agents(api, state, name), Option::is_none).await);
+        let (found, unknown) =
+            poller.repeat(|| connections(api, state, name), |(found, _)| found.stranded().is_empty()).await;
+        if found.stranded().is_empty() && !unknown.is_empty() {
+            let agents = names(unknown.iter().map(String::as_str));
+            eprintln!("warning: cannot tell whether these agents reach another server: {agents}");
+        }
+        holdings.connections = found;
     }
-    losses.extend(node_losses(api, name, is_drainable, options).await?);
-    ensure!(
-        losses.is_empty() || options.force,
-        "nothing was changed: {}\nTo remove it anyway, pass --force.",
-        losses.join("\n")
-    );
 
-    losses.extend(options.purge.then(|| format!("--purge deletes the volumes and backups on {name}")));
-    confirm(&losses, options)
+    let cluster = WhatIf::load(api).await?;
+    holdings.storage = storage::status_if_enabled(api).await?;
+    holdings.folders = folders(api, &cluster, name).await?;
+
+    let machine = Leaving { name, is_drainable, moves_volumes: options.move_volumes };
+    let mut found = losses::list(machine, &voters, &holdings, &cluster.view, jiff::Timestamp::now());
+    ensure!(found.is_empty() || options.force, losses::refusal(&found));
+
+    found.extend(options.purge.then(|| format!("--purge deletes the volumes and backups on {name}")));
+    confirm(&found, options)
 }
 
 fn confirm(losses: &[String], options: &Options) -> anyhow::Result<()> {
@@ -381,8 +322,7 @@ async fn delete(session: &Session<'_>, state: &State, name: &str, options: &Opti
     addresses.extend(others.flat_map(|server| state.api_addresses(server)));
 
     let failure = || format!("cannot delete {name} from the cluster; repeat this command");
-    let plan = session.submit(&Request::Deletion { name: name.into() }, false).await.with_context(failure)?;
-    let operation = plan.and_then(|plan| plan.id);
+    let operation = session.delegate(&Request::Deletion { name: name.into() }).await.with_context(failure)?;
     if let Some(id) = operation {
         session.follow(id, None, Duration::ZERO).await?;
     }
@@ -408,47 +348,11 @@ async fn delete(session: &Session<'_>, state: &State, name: &str, options: &Opti
     Ok(())
 }
 
-/// For a cluster with a server of an earlier release.
+/// For a cluster whose leader cannot do it.
 async fn delete_directly(api: &Api, name: &str) -> anyhow::Result<()> {
     if State::read(api).await?.server(name).is_some() {
         api.remove_member(name).await?;
     }
     api.all::<Node>().delete(name).await.if_found()?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The first server is the one to remove.
-    #[test]
-    fn a_server_stays_if_the_cluster_needs_it() {
-        for (servers, expected) in [
-            ("leader:up", Some("DELETES THE CLUSTER")),
-            ("leader:up learner:up", Some("DELETES THE CLUSTER")),
-            ("leader:up voter:up", None),
-            ("voter:down leader:up voter:up", None),
-            ("learner:down leader:up", None),
-            ("voter:up leader:up voter:down", Some("--lost s2")),
-            ("voter:up leader:up voter:up voter:up voter:down", None),
-            ("voter:up leader:up voter:up voter:down voter:down", Some("LOSE ITS QUORUM")),
-        ] {
-            let server = |(index, text): (usize, &str)| {
-                let (role, status) = text.split_once(':').unwrap();
-                Server {
-                    name: format!("s{index}"),
-                    role: skiff_json::from_value(role.into()).unwrap(),
-                    api: String::new(),
-                    status: skiff_json::from_value(status.into()).unwrap(),
-                }
-            };
-            let list: Vec<_> = servers.split(' ').enumerate().map(server).collect();
-
-            let loss = quorum_loss(&list, "s0");
-            assert_eq!(loss.is_some(), expected.is_some(), "{servers}");
-            assert!(loss.unwrap_or_default().contains(expected.unwrap_or_default()), "{servers}");
-            assert_eq!(quorum_loss(&list, "agent"), None);
-        }
-    }
 }

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use skiff_client::{Collection, Error, Selector};
 use skiff_console::print::print_text;
 use skiff_json::{Value, json};
+use skiff_objects::messages::Denial;
 use skiff_operations::connection::ClusterArgs;
-use skiff_operations::denial::rejecting_policy;
 use skiff_operations::errors::is_missing;
 use skiff_operations::polling::Poller;
 use skiff_reconcile::gateway::{CONTROLLER, GROUP};
@@ -48,7 +48,7 @@ pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow
         let name = meta::name(&definition);
         let plural = name.split('.').next().unwrap_or_default();
         match create(&crds, &definition).await {
-            Err(error) if rejecting_policy(&error) == Some(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => {
+            Err(error) if error.denial() == Some(Denial::Policy(UPSTREAM_POLICY)) && !REQUIRED.contains(&plural) => {
                 eprintln!(
                     "warning: {name} is not installed, because the policy {UPSTREAM_POLICY} admits only upstream's CRDs; to use this kind, install its CRD from upstream"
                 )

@@ -79,12 +79,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     ensure!(options.timeout > 0, "--timeout must be longer than 0; the default is 15m");
     let api = options.cluster.api()?;
     if options.status {
-        print_text(&report::status(&read(&api).await.map_err(explain)?))?;
+        print_text(&report::status(&read(&api).await.map_err(admin::explain)?))?;
         return Ok(ExitCode::SUCCESS);
-    }
-
-    if options.no_downtime {
-        ensure_enforced(&api, &options).await?;
     }
 
     // A request is never repeated, because the first one's run may be over by then.
@@ -93,7 +89,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Error::Unreachable(_) if !options.dry_run => {
             anyhow!(error).context("no response arrived, so see `skiff reboot --status` before you repeat the command")
         }
-        error => explain(error),
+        error => admin::explain(error),
     })?;
     if let Some(plan) = &plan {
         print_text(&report::plan(plan))?;
@@ -103,27 +99,6 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let run = follow(&api, run, options.progress).await?;
     print_text(&report::outcome(&run, options.cancel)?)?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// An older leader ignores `--no-downtime`. A run that is in progress has no dry run, and keeps its own flags.
-async fn ensure_enforced(api: &Api, options: &Options) -> anyhow::Result<()> {
-    if read(api).await.map_err(explain)?.run.is_some_and(|run| !run.is_over) {
-        return Ok(());
-    }
-
-    let overview = within(REQUEST_TIMEOUT, api.request(&CHANGE, &options.request(true))).await.map_err(explain)?;
-    ensure!(
-        overview.plan.is_some_and(|plan| plan.is_enforced),
-        "a server runs an older release, which ignores --no-downtime; run `skiff upgrade`"
-    );
-    Ok(())
-}
-
-fn explain(error: Error) -> anyhow::Error {
-    match error {
-        Error::NotFound(_) => anyhow!("a server runs an older release; run `skiff upgrade`"),
-        error => admin::explain(error),
-    }
 }
 
 /// Returns the run once it is over or has stopped. The API may be down for as long as a machine is.

@@ -9,6 +9,7 @@ use crate::storage::read::Consistency;
 use skiff_api::kinds;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_objects::messages::NO_SERVICE_ACCOUNT;
 use skiff_types::meta;
 
 /// Where a pod's token is mounted.
@@ -45,9 +46,8 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
         account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Linearizable).await?;
     }
     let Some(account) = account else {
-        let reason = format!(
-            "error looking up service account {namespace}/{account_name}: serviceaccount {account_name:?} not found"
-        );
+        let reason =
+            format!("{NO_SERVICE_ACCOUNT}{namespace}/{account_name}: serviceaccount {account_name:?} not found");
         return Err(admission.forbidden(&name, &reason));
     };
 

@@ -210,28 +210,24 @@ fn exponential_schema_terminates() {
     assert!(messages.len() < 10_000_000, "{}", messages.len());
 }
 
-/// Parsing and validation terminate without a panic for any schema.
+/// A keyword whose value has the wrong type constrains nothing.
 #[test]
 fn malformed_schemas_are_ignored() {
-    for odd in [json!(7), json!(null), json!([]), json!("x"), json!({"a": 1}), json!(-1), json!(1e300)] {
-        for key in [
-            "type",
-            "format",
-            "properties",
-            "items",
-            "additionalProperties",
-            "enum",
-            "required",
-            "anyOf",
-            "not",
-            "pattern",
-            "minLength",
-            "maxItems",
-            "multipleOf",
-            "minimum",
-        ] {
-            for value in [json!({}), json!([1, "x"]), json!("text"), json!(5), json!(null), json!(1.5)] {
-                let _ = errors(&json!({ key: odd }), &value);
+    type TypeCheck = fn(&Value) -> bool;
+
+    let odd_values = [json!(7), json!(-1), json!(1e300), json!(null), json!([]), json!("x"), json!({"a": 1})];
+    let keywords: [(&[&str], TypeCheck); 4] = [
+        (&["type", "format", "pattern"], Value::is_string),
+        (&["properties", "items", "additionalProperties", "not"], Value::is_object),
+        (&["enum", "required", "anyOf"], Value::is_array),
+        (&["minLength", "maxItems", "multipleOf", "minimum"], Value::is_number),
+    ];
+
+    for (keys, has_right_type) in keywords {
+        for (key, odd) in keys.iter().flat_map(|key| odd_values.iter().map(move |odd| (*key, odd))) {
+            for value in [json!({}), json!([1, "x"]), json!("text"), json!(5), json!(1.5)] {
+                let found = errors(&json!({ key: odd }), &value);
+                assert!(found.is_empty() || has_right_type(odd), "{key}: {odd} rejects {value}: {found}");
             }
         }
     }

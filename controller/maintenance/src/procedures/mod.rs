@@ -1,14 +1,11 @@
 //! The plan and the steps of a drain, a rebalance and an upgrade, without I/O or a clock.
 //!
-//! The leader runs them as stored operations. A client runs the same steps in memory if a server of the cluster has an
-//! earlier release.
+//! The leader runs them as stored operations. A client runs an upgrade from or to 0.4.0 or earlier in memory.
 //!
 //! # Invariants
 //!
 //! - An effect may be lost or repeated, because a leader can fail between storing a step and acting on it. So a step
 //!   ends only when the view or a response shows its result.
-
-#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod drain;
 mod procedure;

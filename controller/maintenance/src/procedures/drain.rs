@@ -1,8 +1,8 @@
 //! Empties a node: moves its volumes, cordons it, moves its pods, and waits until replicated storage releases it.
 
-use crate::recovery;
-use crate::round::{Effect, Refusal, Round, has_lasted, join};
-use crate::volumes::{self, Transfer};
+use super::recovery;
+use super::round::{Effect, Refusal, Round, has_lasted, join};
+use super::volumes::{self, Transfer};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Cost, Disruption, Drain, Fate, Interruption, Limits, Note, Promises, Question, Step, cost};

@@ -1,9 +1,9 @@
 //! Turns a request into its plan and its procedure.
 
-use crate::drain::{NodeDrain, Purpose};
-use crate::rebalance::{self, Rebalancing};
-use crate::round::{Refusal, Round};
-use crate::upgrade::Rollout;
+use super::drain::{NodeDrain, Purpose};
+use super::rebalance::{self, Rebalancing};
+use super::round::{Refusal, Round};
+use super::upgrade::Rollout;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Goal, plan_rebalance};

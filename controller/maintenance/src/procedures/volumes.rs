@@ -1,7 +1,7 @@
 //! The volumes of a node that is being drained, and the move of one group of them.
 
-use crate::recovery::VolumeUsers;
-use crate::round::{Effect, Round, has_lasted, join};
+use super::recovery::VolumeUsers;
+use super::round::{Effect, Round, has_lasted, join};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_routes::operations::{Line, State, VolumeMove};

@@ -1,7 +1,7 @@
 //! Switches machines to their staged binaries one at a time, and returns them all if one fails.
 
-use crate::round::{CallError, Round, has_lasted};
-use crate::switch::{Switch, unreadiness};
+use super::round::{CallError, Round, has_lasted};
+use super::switch::{Switch, unreadiness};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_routes::MachineKind;
@@ -221,7 +221,7 @@ fn choose(targets: &[Target], round: &Round<'_>) -> Option<Switch> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::round::{Effect, Response, Results};
+    use crate::procedures::round::{Effect, Response, Results};
     use skiff_view::View;
     use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Restarts one machine with a staged binary, or continues that trial, and confirms it once it has stayed healthy.
 //! After a failure, it waits for the machine to roll itself back.
 
-use crate::round::{CallError, Round, has_lasted};
+use super::round::{CallError, Round, has_lasted};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_routes::operations::{State, UpgradeRequest};

@@ -1,6 +1,6 @@
 //! Announces the moves of a rebalance, and limits the time of each.
 
-use crate::round::{Round, has_lasted, join};
+use super::round::{Round, has_lasted, join};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Disruption, Interruption, PlannedMove, Question, Rebalance, cost};
