@@ -4,6 +4,7 @@
 use crate::ServerState;
 use crate::messaging::router::{Call, Router};
 use crate::messaging::tunnel;
+use crate::state::features::PortClaims;
 use anyhow::{Context as _, ensure};
 use axum::body::{Body, to_bytes};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -29,11 +30,11 @@ const LISTING_BYTES_MAX: usize = 4 << 20;
 /// Each costs an authorization.
 const NAMED_NAMESPACES_MAX: usize = 32;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<PortClaims>) {
     router.json(&CHECK, check);
 }
 
-async fn check(call: Call<Claims, String>) -> Result<Conflicts, Status> {
+async fn check(call: Call<PortClaims, Claims, String>) -> Result<Conflicts, Status> {
     let Call { server, parameters: namespace, request: claims, may, .. } = call;
     if !may(permission("create", "services", &namespace)).await {
         let reason = format!("it requires permission to create Services in the namespace {namespace:?}");
@@ -95,7 +96,7 @@ impl Naming {
 }
 
 /// The hook of admission.
-pub(crate) fn port_check(server: &Arc<ServerState>) -> PortCheck {
+pub(crate) fn port_check(server: &Arc<PortClaims>) -> PortCheck {
     let server = server.clone();
     PortCheck(Arc::new(move |namespace, service, ports| {
         taken_ports(server.clone(), namespace.to_owned(), service.to_owned(), ports).boxed()
@@ -103,7 +104,7 @@ pub(crate) fn port_check(server: &Arc<ServerState>) -> PortCheck {
 }
 
 async fn taken_ports(
-    server: Arc<ServerState>,
+    server: Arc<PortClaims>,
     namespace: String,
     service: String,
     ports: Vec<(String, u16)>,
@@ -140,7 +141,7 @@ struct Found {
 
 /// Any editor can ask, so one question is evaluated at a time, and those that have waited share a listing.
 async fn evaluate(
-    server: &ServerState,
+    server: &PortClaims,
     namespace: String,
     claims: Claims,
     is_administrator: bool,

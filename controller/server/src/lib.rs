@@ -15,7 +15,7 @@
 //! | One for each feature, such as `backup` or `nodes` | Its tasks and request handlers. No two import each other |
 //! | `operations` | The record of maintenance, through which features exclude each other |
 //! | `messaging` | Requests to nodes and other servers, events, and the router |
-//! | `state` | What the tasks and handlers of all features share |
+//! | `state` | What all features share, and in `state/features.rs` the handles of each |
 //! | `config` | The flags, the cluster's address ranges, and the data directory |
 //!
 //! # Invariants

@@ -2,7 +2,7 @@
 
 use super::account::{CONFIG, SYSTEM};
 use super::secrets;
-use crate::ServerState;
+use crate::state::features::Acme;
 use anyhow::Context as _;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// An entry without a flag keeps its value.
-pub async fn apply(server: Arc<ServerState>) -> TaskResult {
+pub async fn apply(server: Arc<Acme>) -> TaskResult {
     let Some(entries) = &server.options.https else { return Ok(()) };
     let client = server.client()?;
     let kind = secrets::kind("configmaps")?;

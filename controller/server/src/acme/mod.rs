@@ -15,8 +15,8 @@ pub(crate) mod retry_after;
 mod secrets;
 mod stored;
 
-use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::Acme;
 use account::{AcmeServer, CONFIG, SYSTEM};
 use anyhow::{Context as _, ensure};
 use certificate::Certificate;
@@ -61,7 +61,7 @@ struct AcmeController {
 }
 
 /// Runs while this server leads.
-pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+pub async fn run(Leader { server, leading, .. }: Leader<Acme>) -> TaskResult {
     leading.wait_for_view().await?;
     let mut changes = leading.changes.subscribe();
     let failures = stored::read(&leading).await?;
@@ -115,7 +115,7 @@ pub fn validity(pem: &[u8]) -> Option<std::ops::Range<Timestamp>> {
     Some(start..Timestamp::from_second(validity.not_after.timestamp()).ok()?)
 }
 
-pub fn metrics(server: &ServerState) -> String {
+pub fn metrics(server: &Acme) -> String {
     let expiries = server.certificate_expiries.borrow();
     if expiries.is_empty() || !server.store.leadership().borrow().is_leader() {
         return String::new();

@@ -22,7 +22,7 @@ const MACHINES_AT_ONCE: usize = 64;
 const TASKS_BYTES_MAX: usize = 1 << 20;
 const LOGS_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router.json(&LIST, async |call| Ok(list(&call.server).await));
     router.json(&QUERY, async |call| {
         let (kind, name) = call.parameters;

@@ -10,7 +10,7 @@ use skiff_fleet::NodeApiError;
 use skiff_routes::ca::{ROTATE, Rotation, STATUS, Step};
 use skiff_routes::members::{LIST, REMOVE};
 
-pub(super) fn routes(router: &mut Router) {
+pub(super) fn routes(router: &mut Router<ServerState>) {
     router.json(&LIST, async |call| Ok(members_of(members::list(&call.server).await)));
     router.json(&REMOVE, async |call| {
         members::remove(&call.server, &call.request).await.map(members_of).map_err(status_of)

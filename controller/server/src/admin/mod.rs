@@ -4,35 +4,38 @@ mod debug;
 mod members;
 
 use crate::credentials::token_keys;
-use crate::messaging::router::Router;
+use crate::messaging::router::Routes;
+use crate::state::features::Features;
 use crate::{
-    ServerState, alerts, backup, builds, claims, dns, encryption, health, history, images, logs, maintenance, settings,
-    storage, timeline, virtual_ip, volumes,
+    alerts, backup, builds, claims, dns, encryption, health, history, images, logs, maintenance, settings, storage,
+    timeline, virtual_ip, volumes,
 };
 use skiff_routes::capabilities::{self, Capabilities};
-use std::sync::Arc;
 
-pub fn router(server: &Arc<ServerState>) -> Router {
-    let mut router = Router::new(server.clone());
-    alerts::routes(&mut router);
-    backup::routes(&mut router);
-    builds::routes(&mut router);
-    router.json(&capabilities::GET, async |_| Ok(Capabilities::of_this_binary()));
-    claims::routes(&mut router);
-    debug::routes(&mut router);
-    dns::api::routes(&mut router);
-    encryption::admin::routes(&mut router);
-    health::routes(&mut router);
-    history::routes(&mut router);
-    images::copies::routes(&mut router);
-    logs::routes(&mut router);
-    maintenance::routes(&mut router);
-    members::routes(&mut router);
-    settings::sync::routes(&mut router);
-    storage::routes(&mut router);
-    timeline::routes(&mut router);
-    token_keys::routes(&mut router);
-    virtual_ip::api::routes(&mut router);
-    volumes::routes(&mut router);
-    router
+pub fn routes(features: &Features) -> Routes {
+    let mut routes = Routes::default();
+    routes.add(&features.server, |router| {
+        router.json(&capabilities::GET, async |_| Ok(Capabilities::of_this_binary()));
+        debug::routes(router);
+        encryption::admin::routes(router);
+        logs::routes(router);
+        members::routes(router);
+        volumes::routes(router);
+    });
+
+    routes.add(&features.alerts, alerts::routes);
+    routes.add(&features.backups, backup::routes);
+    routes.add(&features.credentials, token_keys::routes);
+    routes.add(&features.dns, dns::api::routes);
+    routes.add(&features.health, health::routes);
+    routes.add(&features.history, history::routes);
+    routes.add(&features.images, builds::routes);
+    routes.add(&features.images, images::copies::routes);
+    routes.add(&features.maintenance, maintenance::routes);
+    routes.add(&features.port_claims, claims::routes);
+    routes.add(&features.settings, settings::sync::routes);
+    routes.add(&features.storage, storage::routes);
+    routes.add(&features.timeline, timeline::routes);
+    routes.add(&features.virtual_ip, virtual_ip::api::routes);
+    routes
 }

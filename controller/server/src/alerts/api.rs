@@ -6,6 +6,7 @@ use super::peers::{self, PeerError};
 use super::stored::{self, Receivers};
 use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::features::Alerts;
 use futures_util::future::join_all;
 use skiff_alerts::{Ledger, Protocol as _};
 use skiff_api::status::Status;
@@ -14,7 +15,7 @@ use skiff_routes::alerts::{self, AddRequest, Added, Format, Receiver, ReceiverSt
 const RECEIVERS_MAX: usize = 10;
 const NAME_BYTES_MAX: usize = 32;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Alerts>) {
     router.json(&alerts::LIST, async |call| list(&call.server).await);
     router.json(&alerts::ADD, async |call| add(&call.server, call.request).await).on_malformed(malformed);
     router.json(&alerts::REMOVE, async |call| remove(&call.server, call.request).await).on_malformed(malformed);

@@ -4,6 +4,7 @@
 //! server has sent since the quorum was lost. The file changes only when its content does.
 
 use crate::ServerState;
+use crate::state::features::Alerts;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_alerts::Ledger;
@@ -46,7 +47,7 @@ impl LocalCopy {
     }
 
     /// A copy without receivers removes the file. This does not return while the disk hangs.
-    pub async fn write(self, server: Arc<ServerState>) -> anyhow::Result<()> {
+    pub async fn write(self, server: Arc<Alerts>) -> anyhow::Result<()> {
         let write = move || {
             if !self.receivers.is_empty() {
                 return server.files.write_secret(FILE, &skiff_json::to_string(&self)?);

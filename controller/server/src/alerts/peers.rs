@@ -3,6 +3,7 @@
 use super::endpoint::Endpoint;
 use crate::ServerState;
 use crate::messaging::relay;
+use crate::state::features::Alerts;
 use crate::state::health_inputs::Peer;
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -29,7 +30,7 @@ pub enum PeerError {
 }
 
 /// Sends the messages, through another server if this one gets no response. Like any retry, that may repeat one.
-pub async fn deliver(server: &ServerState, endpoint: &Endpoint, messages: &[Message]) -> Result<(), Rejection> {
+pub async fn deliver(server: &Alerts, endpoint: &Endpoint, messages: &[Message]) -> Result<(), Rejection> {
     let outcome = endpoint.send(messages).await;
     if !matches!(outcome, Err(Rejection::Unreachable(_))) {
         return outcome;
@@ -45,7 +46,7 @@ pub async fn deliver(server: &ServerState, endpoint: &Endpoint, messages: &[Mess
     outcome
 }
 
-fn responding(server: &ServerState) -> Vec<String> {
+fn responding(server: &Alerts) -> Vec<String> {
     let peers = server.health_inputs.peers.borrow().clone();
     let members = server.store.members().into_iter();
     members.filter(|member| matches!(peers.get(&member.id), Some(Peer::Reports(_)))).map(|member| member.name).collect()

@@ -6,7 +6,7 @@ use super::endpoint::Endpoint;
 use super::local_copy::LocalCopy;
 use super::peers;
 use super::stored::{self, Receivers};
-use crate::ServerState;
+use crate::state::features::Alerts;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -28,7 +28,7 @@ const CLAIMS_PERIOD: Duration = Duration::from_secs(5);
 const WRITE_BACKOFF: Duration = Duration::from_secs(3);
 
 /// Runs for the life of the process.
-pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+pub(crate) async fn run(server: Arc<Alerts>) -> TaskResult {
     let mut reports = server.health.subscribe();
     let copy = tasks::report(LocalCopy::read(&server).await).unwrap_or_default();
     let mut task = AlertTask::new(server, copy);
@@ -67,7 +67,7 @@ struct Outlet {
 }
 
 struct AlertTask {
-    server: Arc<ServerState>,
+    server: Arc<Alerts>,
     started: Instant,
     jobs: FuturesUnordered<BoxFuture<'static, Done>>,
     /// By the receiver's name.
@@ -95,7 +95,7 @@ struct AlertTask {
 }
 
 impl AlertTask {
-    fn new(server: Arc<ServerState>, copy: LocalCopy) -> AlertTask {
+    fn new(server: Arc<Alerts>, copy: LocalCopy) -> AlertTask {
         AlertTask {
             server,
             started: Instant::now(),

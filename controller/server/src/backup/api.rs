@@ -5,6 +5,7 @@ use super::{create, recover_check, scheduled, status, stored_files, upload, work
 use crate::ServerState;
 use crate::messaging::response::Reply;
 use crate::messaging::router::Router;
+use crate::state::features::Backups;
 use axum::body::Body;
 use futures_util::StreamExt as _;
 use skiff_api::status::Status;
@@ -26,7 +27,7 @@ fn internal_error(error: anyhow::Error) -> Status {
     Status::failure(500, "InternalError", format!("{error:#}"))
 }
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Backups>) {
     router.reply(&backup::ARCHIVE, async |call| Ok(stream(call.server, call.request)));
     router.json(&backup::NOW, async |call| take_backup(&call.server).await.map_err(internal_error));
     router.json(&backup::EXPORTED, async |call| {
@@ -66,7 +67,7 @@ async fn check_recovery(server: &ServerState) -> Result<Recovery, Status> {
     Ok(Recovery { server: server.options.name.clone(), warnings: recover_check::run(server).await? })
 }
 
-async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<Taken> {
+async fn take_backup(server: &Arc<Backups>) -> anyhow::Result<Taken> {
     let (path, summary) = folder::save(server.clone(), MANUAL).await?;
     let uploaded = upload::run(server, MANUAL).await;
     scheduled::UPLOAD_DUE.notify_one();
@@ -104,7 +105,7 @@ async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<Taken> {
     })
 }
 
-fn stream(server: Arc<ServerState>, contents: Contents) -> Reply<Stream> {
+fn stream(server: Arc<Backups>, contents: Contents) -> Reply<Stream> {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let output = SyncIoBridge::new(writer);
     let abandoned = CancellationToken::new();

@@ -7,6 +7,7 @@ use super::{data, folders, reader};
 use crate::ServerState;
 use crate::images::catalog;
 use crate::messaging::tunnel;
+use crate::state::features::Backups;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use futures_util::TryStreamExt as _;
@@ -58,7 +59,7 @@ fn throttle<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
 ///
 /// It fails once `abandoned` is cancelled.
 pub(super) fn write(
-    server: &Arc<ServerState>,
+    server: &Arc<Backups>,
     contents: Contents,
     run: Option<Run>,
     abandoned: &CancellationToken,
@@ -96,7 +97,7 @@ fn manifest(server: &ServerState, contents: Contents, is_incremental: bool) -> M
 }
 
 fn write_entries(
-    server: &Arc<ServerState>,
+    server: &Arc<Backups>,
     contents: Contents,
     run: Option<Run>,
     abandoned: &CancellationToken,
@@ -181,7 +182,7 @@ fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
 }
 
 /// Lists the cluster's images and volumes, before they are copied.
-fn summarize(server: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summary> {
+fn summarize(server: &Arc<Backups>, has_images: bool) -> anyhow::Result<Summary> {
     let store = server.store.clone();
     let images = wait(async move { catalog::all(&store).await })??;
     let missing = images.iter().filter(|image| has_images && !server.images.has_all_of(image));
@@ -234,7 +235,7 @@ pub(super) async fn volumes(server: &ServerState) -> anyhow::Result<Vec<Volume>>
 
 /// A node's failure affects only its volumes. An error means that the archive could not be written.
 fn copy_volume(
-    server: &Arc<ServerState>,
+    server: &Arc<Backups>,
     volume: &Volume,
     budget: &Budget,
     archive: &mut Writer<impl Write>,
@@ -279,7 +280,7 @@ fn copy_volume(
     })
 }
 
-async fn request_volume(server: Arc<ServerState>, node: String, volume: Volume) -> anyhow::Result<Body> {
+async fn request_volume(server: Arc<Backups>, node: String, volume: Volume) -> anyhow::Result<Body> {
     let route = if volume.is_replicated() { &ARCHIVE_IMAGE } else { &ARCHIVE };
     let (namespace, claim) = volume.claim.as_deref().and_then(|claim| claim.split_once('/')).unwrap_or(("-", "-"));
     let route = route.at((volume.directory.clone(), namespace.to_owned(), claim.to_owned()));

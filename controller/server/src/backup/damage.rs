@@ -3,6 +3,7 @@
 use super::index::RepositoryRecord;
 use super::{data, event, node_job};
 use crate::ServerState;
+use crate::state::features::Backups;
 use jiff::Timestamp;
 use skiff_backup::{Census, CheckedStorage, Place};
 use skiff_restic::{PACKS, Password, Repository, SNAPSHOTS, Storage as _};
@@ -21,7 +22,7 @@ pub(super) fn interval(server: &ServerState) -> Duration {
 
 /// One repository of this server. Its methods block.
 pub(super) struct Inspection<'a> {
-    pub server: &'a Arc<ServerState>,
+    pub server: &'a Arc<Backups>,
     pub place: &'a Place,
     pub path: &'a str,
 }

@@ -5,7 +5,7 @@ use super::damage::Inspection;
 use super::incremental::{self, has_kind};
 use super::index::{Index, RepositoryRecord};
 use super::node_job;
-use crate::ServerState;
+use crate::state::features::Backups;
 use jiff::Timestamp;
 use skiff_backup::{CheckedStorage, Stored, Summary, list_folder};
 use skiff_restic::remote::Job;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// It blocks. A repository that fails is tried again after the next backup. `latest` is the backup that was just
 /// taken, unless it failed.
-pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow::Result<()> {
+pub(super) fn run(server: &Arc<Backups>, latest: Option<&Summary>) -> anyhow::Result<()> {
     let schedule = &server.options.backup;
     let mut index = Index::load(server)?;
     if index.repositories.is_empty() {
@@ -48,7 +48,7 @@ pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow
 
 /// Forgets on disk which files the repositories have that are about to shrink, so that after a crash this server's own
 /// deletions do not pass for damage. A repository without a census is inspected without an event.
-fn announce_deletions(server: &ServerState, kept: &BTreeSet<String>) -> anyhow::Result<()> {
+fn announce_deletions(server: &Backups, kept: &BTreeSet<String>) -> anyhow::Result<()> {
     let mut index = Index::load(server)?;
     for record in index.repositories.values_mut().flat_map(BTreeMap::values_mut) {
         if record.needs_prune || record.snapshots.iter().any(|(_, backup)| !kept.contains(backup)) {

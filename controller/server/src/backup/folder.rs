@@ -4,6 +4,7 @@ use super::incremental::Run;
 use super::index::{Index, TURN};
 use super::{create, expire_snapshots, worker};
 use crate::ServerState;
+use crate::state::features::Backups;
 use anyhow::Context as _;
 use skiff_backup::{Digesting, Inventory, NewFile, Schedule, Series, SparingFile, Summary, encrypt, list_folder};
 use std::io::BufWriter;
@@ -20,7 +21,7 @@ pub(super) fn series(server: &ServerState, reason: &str) -> Series {
 }
 
 /// `reason` starts the file's name. Each reason has its own retention count. Dropping the future stops the backup.
-pub(super) async fn save(server: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
+pub(super) async fn save(server: Arc<Backups>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
     let lock = TURN.lock().await;
     let abandoned = CancellationToken::new();
     let _guard = abandoned.clone().drop_guard();
@@ -39,11 +40,7 @@ pub(super) async fn save(server: Arc<ServerState>, reason: &'static str) -> anyh
     .await
 }
 
-fn write(
-    server: &Arc<ServerState>,
-    series: &Series,
-    abandoned: &CancellationToken,
-) -> anyhow::Result<(PathBuf, Summary)> {
+fn write(server: &Arc<Backups>, series: &Series, abandoned: &CancellationToken) -> anyhow::Result<(PathBuf, Summary)> {
     let schedule = &server.options.backup;
     if !schedule.dir.is_dir() {
         let error_context = || format!("creating the backup folder {}", schedule.dir.display());
@@ -83,13 +80,7 @@ fn unused_name(series: &Series, schedule: &Schedule) -> String {
 }
 
 /// Adds a new backup to the index, and deletes those that it makes unnecessary.
-fn expire(
-    server: &ServerState,
-    series: &Series,
-    latest: &str,
-    summary: &Summary,
-    sha256: String,
-) -> anyhow::Result<()> {
+fn expire(server: &Backups, series: &Series, latest: &str, summary: &Summary, sha256: String) -> anyhow::Result<()> {
     let schedule = &server.options.backup;
     let bytes = schedule.dir.join(latest).metadata()?.len();
     let mut index = Index::load(server)?;

@@ -5,6 +5,7 @@
 use super::event;
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::Backups;
 use crate::volumes::node;
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -41,7 +42,7 @@ pub(super) async fn load(server: &ServerState) -> anyhow::Result<Records> {
     found.kvs.iter().map(|record| decode(&record.value).context("decoding the record of a folder")).collect()
 }
 
-pub(crate) async fn run(leader: Leader) -> TaskResult {
+pub(crate) async fn run(leader: Leader<Backups>) -> TaskResult {
     let server = &leader.server;
     leader.leading.wait_for_view().await?;
     server.is_ready.subscribe().wait_for(|is_ready| *is_ready).await?;

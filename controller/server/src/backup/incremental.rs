@@ -9,6 +9,7 @@ use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
 use super::{event, node_job};
 use crate::ServerState;
+use crate::state::features::Backups;
 use anyhow::Context as _;
 use skiff_backup::{BLOBS, CheckedStorage, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
 use skiff_restic::remote::Job;
@@ -63,7 +64,7 @@ struct Attempt {
 
 /// The part of one backup that goes into repositories. Its methods block.
 pub(super) struct Run<'a> {
-    server: &'a Arc<ServerState>,
+    server: &'a Arc<Backups>,
     /// The name of the backup file.
     backup: &'a str,
     abandoned: &'a CancellationToken,
@@ -72,7 +73,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub fn new(server: &'a Arc<ServerState>, backup: &'a str, abandoned: &'a CancellationToken) -> Run<'a> {
+    pub fn new(server: &'a Arc<Backups>, backup: &'a str, abandoned: &'a CancellationToken) -> Run<'a> {
         Run { server, backup, abandoned, place: place(server), passwords: BTreeMap::new() }
     }
 
@@ -254,7 +255,7 @@ impl<'a> Run<'a> {
     }
 }
 
-fn wait_for_node(server: &Arc<ServerState>, node: &str) -> bool {
+fn wait_for_node(server: &Arc<Backups>, node: &str) -> bool {
     let started = Instant::now();
     while started.elapsed() < RECONNECT_TIMEOUT {
         std::thread::sleep(RECONNECT_DELAY);

@@ -1,6 +1,7 @@
 //! This server's index of what its backups contain, from which retention finds the last copies.
 
 use crate::ServerState;
+use crate::state::features::Backups;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_backup::{Census, Inventories, Protected, Series, Stored, Summary, VolumeCopy};
@@ -57,7 +58,7 @@ fn path(server: &ServerState) -> PathBuf {
 }
 
 impl Index {
-    pub fn load(server: &ServerState) -> anyhow::Result<Index> {
+    pub fn load(server: &Backups) -> anyhow::Result<Index> {
         let path = path(server);
         let text = durable::read(&path).with_context(|| format!("reading {}", path.display()))?;
 
@@ -67,7 +68,7 @@ impl Index {
         }))
     }
 
-    pub fn save(&self, server: &ServerState) -> anyhow::Result<()> {
+    pub fn save(&self, server: &Backups) -> anyhow::Result<()> {
         let path = path(server);
         durable::write(&path, &skiff_json::to_vec(self)?).with_context(|| format!("writing {}", path.display()))
     }
@@ -111,7 +112,7 @@ impl Index {
     /// Returns the backups to delete from the folder or the bucket, and notes the held ones in the server's status.
     pub fn expired<'s>(
         &self,
-        server: &ServerState,
+        server: &Backups,
         series: &Series,
         listed: &'s [Stored],
         inventories: &Inventories,

@@ -2,7 +2,7 @@
 
 use super::budget::{Budget, Stopped};
 use super::worker::{STALL_MAX, wait};
-use crate::ServerState;
+use crate::state::features::Backups;
 use crate::volumes::node;
 use anyhow::Context as _;
 use axum::body::Body;
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const PIPE_BYTES: usize = 1 << 20;
 
-pub(super) fn password(server: &Arc<ServerState>, node: &str, scope: &str) -> anyhow::Result<Password> {
+pub(super) fn password(server: &Arc<Backups>, node: &str, scope: &str) -> anyhow::Result<Password> {
     let server = server.clone();
     let node = node.to_owned();
     let scope = scope.to_owned();
@@ -26,11 +26,7 @@ pub(super) fn password(server: &Arc<ServerState>, node: &str, scope: &str) -> an
 }
 
 /// Gets a password from a node, or else derives it from this server's secret.
-pub(super) fn repository_password(
-    server: &Arc<ServerState>,
-    node: Option<&str>,
-    scope: &str,
-) -> anyhow::Result<Password> {
+pub(super) fn repository_password(server: &Arc<Backups>, node: Option<&str>, scope: &str) -> anyhow::Result<Password> {
     match node {
         Some(node) => password(server, node, scope),
         // The file is hidden, so that no release copies it into a backup.
@@ -40,7 +36,7 @@ pub(super) fn repository_password(
 
 /// It blocks. A lost connection is an I/O error of the kind `ConnectionAborted`.
 pub(super) fn run(
-    server: &Arc<ServerState>,
+    server: &Arc<Backups>,
     node: &str,
     storage: &dyn Storage,
     password: &Password,
@@ -66,7 +62,7 @@ pub(super) fn run(
 }
 
 /// Copies in both directions until the node closes, stalls or is lost, or the budget ends. `pipe` is then closed.
-async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream, budget: Budget) -> anyhow::Result<()> {
+async fn relay(server: Arc<Backups>, node: String, pipe: DuplexStream, budget: Budget) -> anyhow::Result<()> {
     let (mut from_server, mut to_server) = tokio::io::split(pipe);
     // The request's body outlives this task if the node is lost, so it must not own `pipe`.
     let (body, mut to_node) = tokio::io::duplex(PIPE_BYTES);

@@ -5,6 +5,7 @@
 use super::folder::{self, MANUAL, SCHEDULED};
 use super::{data, event, status, upload};
 use crate::ServerState;
+use crate::state::features::Backups;
 use jiff::{SignedDuration, Timestamp};
 use skiff_backup::{Summary, VolumeCopy};
 use skiff_daemon::clock::ClockSteps;
@@ -28,7 +29,7 @@ const CATCH_UPS_MAX: u32 = 2;
 /// Notified after a manual backup, whose upload shows a change of the bucket's state.
 pub(super) static UPLOAD_DUE: Notify = Notify::const_new();
 
-pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+pub(crate) async fn run(server: Arc<Backups>) -> TaskResult {
     if let Some(interval) = server.options.backup.interval {
         tokio::join!(follow_schedule(&server, interval), report_overdue(&server));
     }
@@ -57,7 +58,7 @@ struct Attempts {
 }
 
 impl Attempts {
-    async fn save(&mut self, server: &Arc<ServerState>) {
+    async fn save(&mut self, server: &Arc<Backups>) {
         let started_at = Instant::now();
         let saved = folder::save(server.clone(), SCHEDULED).await;
         self.is_repaired = false;
@@ -73,7 +74,7 @@ impl Attempts {
         }
     }
 
-    fn record_summary(&mut self, server: &ServerState, summary: &Summary) {
+    fn record_summary(&mut self, server: &Backups, summary: &Summary) {
         let failed = summary.data().filter(|volume| matches!(volume.copy, VolumeCopy::Failed(_)));
         let nodes = failed.filter(|volume| !volume.is_replicated()).map(|volume| volume.node.clone());
 
@@ -85,7 +86,7 @@ impl Attempts {
         self.is_uploaded = false;
     }
 
-    async fn upload(&mut self, server: &Arc<ServerState>) {
+    async fn upload(&mut self, server: &Arc<Backups>) {
         let started_at = Instant::now();
         let uploaded = async { upload::run(server, SCHEDULED).await.and(upload::run(server, MANUAL).await) }.await;
 
@@ -142,7 +143,7 @@ fn lacks_space(server: &ServerState) -> bool {
     skiff_backup::is_nearly_full(&schedule.dir, schedule.disk_threshold.as_ref()).unwrap_or(false)
 }
 
-async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
+async fn follow_schedule(server: &Arc<Backups>, interval: SignedDuration) {
     let mut clock = ClockSteps::subscribe();
     let mut started_at = Timestamp::now();
     let mut attempts = Attempts::default();
@@ -179,7 +180,7 @@ async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
 
 /// Publishes the status if it has changed, and returns when the next backup is due.
 async fn update_status(
-    server: &Arc<ServerState>,
+    server: &Arc<Backups>,
     started_at: Timestamp,
     interval: SignedDuration,
     attempts: &Attempts,
@@ -221,7 +222,7 @@ async fn update_status(
 }
 
 /// Reports each missed deadline once. It runs beside the backups, which may hang.
-async fn report_overdue(server: &ServerState) {
+async fn report_overdue(server: &Backups) {
     let mut reported_deadline = None;
     loop {
         tokio::time::sleep(Duration::from_secs(5)).await;

@@ -4,6 +4,7 @@ use super::data;
 use super::index::Index;
 use super::worker::on_disk;
 use crate::ServerState;
+use crate::state::features::Backups;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use skiff_backup::Stored;
@@ -25,7 +26,7 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static REFRESHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Changes this server's status. It is published only if it differs.
-pub(super) fn modify(server: &ServerState, change: impl FnOnce(&mut ServerStatus)) {
+pub(super) fn modify(server: &Backups, change: impl FnOnce(&mut ServerStatus)) {
     server.backups.send_if_modified(|status| {
         let before = status.clone();
         change(status);
@@ -34,7 +35,7 @@ pub(super) fn modify(server: &ServerState, change: impl FnOnce(&mut ServerStatus
 }
 
 /// Brings the status up to date with the backup folder and the index.
-pub(super) async fn refresh(server: &Arc<ServerState>) {
+pub(super) async fn refresh(server: &Arc<Backups>) {
     let lock = REFRESHING.lock().await;
     let refreshed = on_disk(server, move |server| {
         let _guard = lock;
@@ -45,7 +46,7 @@ pub(super) async fn refresh(server: &Arc<ServerState>) {
     }
 }
 
-fn read_folder(server: &ServerState) -> anyhow::Result<()> {
+fn read_folder(server: &Backups) -> anyhow::Result<()> {
     let schedule = &server.options.backup;
     let is_dir_remote = skiff_backup::is_on_file_server(&schedule.dir);
     let machine = (!is_dir_remote).then(|| server.options.name.clone());
@@ -93,7 +94,7 @@ fn read_folder(server: &ServerState) -> anyhow::Result<()> {
 
 /// Shares each change of this server's status with the others. Without a quorum they keep the old one, which becomes
 /// overdue.
-pub(crate) async fn publish_status(server: Arc<ServerState>) -> TaskResult {
+pub(crate) async fn publish_status(server: Arc<Backups>) -> TaskResult {
     LazyLock::force(&STARTED);
     let mut changes = server.backups.subscribe();
     refresh(&server).await;
@@ -105,7 +106,7 @@ pub(crate) async fn publish_status(server: Arc<ServerState>) -> TaskResult {
     }
 }
 
-pub(super) async fn publish(server: &ServerState) -> anyhow::Result<()> {
+pub(super) async fn publish(server: &Backups) -> anyhow::Result<()> {
     let status = skiff_json::to_vec(&*server.backups.borrow())?;
     let put = Op::put(format!("{KEYS}{:x}", server.store.id()), status);
     server.store.txn(Txn::of(put)).await.context("publishing the backup status")?;
@@ -132,7 +133,7 @@ pub(super) async fn note_export(server: &ServerState, export: Export) -> anyhow:
 }
 
 /// Reads only this server's memory, so that it is cheap, and works without a quorum and with a hung backup folder.
-pub(crate) async fn of_cluster(server: &ServerState) -> anyhow::Result<ClusterStatus> {
+pub(crate) async fn of_cluster(server: &Backups) -> anyhow::Result<ClusterStatus> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
     let response = server.store.range(request).await?;
     let exports = read_exports(server).await?;
@@ -171,7 +172,7 @@ pub(crate) async fn of_cluster(server: &ServerState) -> anyhow::Result<ClusterSt
     })
 }
 
-pub(crate) fn metrics(server: &ServerState) -> String {
+pub(crate) fn metrics(server: &Backups) -> String {
     let status = server.backups.borrow();
     let last = status.last.map_or(0, Timestamp::as_second) as f64;
     let failed = u8::from(status.error.is_some());

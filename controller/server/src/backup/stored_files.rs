@@ -6,6 +6,7 @@
 use crate::messaging::relay;
 use crate::messaging::response::Reply;
 use crate::messaging::router::Call;
+use crate::state::features::Backups;
 use axum::body::Body;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -26,7 +27,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// A repository's files are six levels deep.
 const DEPTH_MAX: usize = 32;
 
-pub(super) async fn read(call: Call<FileRange, String>) -> Result<Reply<Stream>, Status> {
+pub(super) async fn read(call: Call<Backups, FileRange, String>) -> Result<Reply<Stream>, Status> {
     let Call { server, parameters: name, request, .. } = call;
     if name != server.options.name {
         return relay::request(&server, &name, USER, &STORED_FILE.at(&name), &request).await;
@@ -38,7 +39,7 @@ pub(super) async fn read(call: Call<FileRange, String>) -> Result<Reply<Stream>,
     Ok(Reply::stream("application/octet-stream", Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES))))
 }
 
-pub(super) async fn list(call: Call<Folder, String>) -> Result<Reply<Vec<FolderEntry>>, Status> {
+pub(super) async fn list(call: Call<Backups, Folder, String>) -> Result<Reply<Vec<FolderEntry>>, Status> {
     let Call { server, parameters: name, request, .. } = call;
     if name != server.options.name {
         return relay::request(&server, &name, USER, &STORED_FOLDER.at(&name), &request).await;

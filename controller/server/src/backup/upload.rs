@@ -3,7 +3,7 @@
 use super::folder;
 use super::index::{Index, TURN};
 use super::worker::on_disk;
-use crate::ServerState;
+use crate::state::features::Backups;
 use anyhow::Context as _;
 use skiff_backup::{Bucket, Inventory, Stored, digest_of, list_folder};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 static UPLOADING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Does nothing without a bucket. It transfers no file that the bucket is known to have.
-pub(super) async fn run(server: &Arc<ServerState>, reason: &str) -> anyhow::Result<()> {
+pub(super) async fn run(server: &Arc<Backups>, reason: &str) -> anyhow::Result<()> {
     let Some(bucket) = &server.options.backup.bucket else { return Ok(()) };
     let _uploading = UPLOADING.lock().await;
     let series = folder::series(server, reason);
@@ -34,7 +34,7 @@ pub(super) async fn run(server: &Arc<ServerState>, reason: &str) -> anyhow::Resu
 }
 
 /// An older release stored none.
-async fn digest(server: &Arc<ServerState>, index: &Index, file: &Stored) -> anyhow::Result<String> {
+async fn digest(server: &Arc<Backups>, index: &Index, file: &Stored) -> anyhow::Result<String> {
     if let Some(sha256) = index.folder.get(file.name()).and_then(|inventory| inventory.sha256.clone()) {
         return Ok(sha256);
     }
@@ -45,7 +45,7 @@ async fn digest(server: &Arc<ServerState>, index: &Index, file: &Stored) -> anyh
 }
 
 /// Adds a backup that was read back to the index, and deletes those that it makes unnecessary.
-async fn expire(server: &Arc<ServerState>, bucket: &Bucket, reason: &str, newest: &Stored) -> anyhow::Result<()> {
+async fn expire(server: &Arc<Backups>, bucket: &Bucket, reason: &str, newest: &Stored) -> anyhow::Result<()> {
     let remote = bucket.list().await?;
     let _guard = TURN.lock().await;
     let mut index = on_disk(server, Index::load).await?;

@@ -7,11 +7,11 @@ mod pod;
 mod relay;
 mod slots;
 
-use crate::ServerState;
 use crate::images::routes::{require, right_on};
 use crate::images::{naming, operations};
 use crate::messaging::response::Reply;
 use crate::messaging::router::{Call, Router};
+use crate::state::features::Images;
 use crate::state::images::blocking;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use axum::body::Body;
@@ -30,12 +30,12 @@ use std::sync::Arc;
 
 const NAMES_MAX: usize = 256;
 
-pub fn routes(router: &mut Router) {
+pub fn routes(router: &mut Router<Images>) {
     router.upload(&skiff_routes::builds::BUILD, start);
 }
 
 struct Build {
-    server: Arc<ServerState>,
+    server: Arc<Images>,
     namespace: String,
     user: UserInfo,
     may: PermissionCheck,
@@ -43,7 +43,7 @@ struct Build {
     _slot: Slot,
 }
 
-async fn start(call: Call<Body, String>) -> Result<Reply<Stream>, Status> {
+async fn start(call: Call<Images, Body, String>) -> Result<Reply<Stream>, Status> {
     let user = call.user();
     let Call { server, parameters: namespace, request, may, .. } = call;
 

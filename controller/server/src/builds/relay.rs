@@ -1,8 +1,8 @@
 //! Relays a build's messages between its client and its node, and stores the image that the node sends.
 
 use super::pod::{BuildPod, failed};
-use crate::ServerState;
 use crate::messaging::tunnel;
+use crate::state::features::Images;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub fn receiver(body: Body) -> Receiver {
 }
 
 pub struct Session<'a> {
-    pub server: &'a ServerState,
+    pub server: &'a Images,
     pub to_client: &'a Sender,
     pub from_client: &'a mut Receiver,
     /// The client's first frame.
@@ -84,7 +84,7 @@ impl Session<'_> {
 }
 
 /// Fails if the others do not fit.
-fn present_blobs(server: &ServerState, blobs: BTreeMap<String, u64>) -> anyhow::Result<Vec<String>> {
+fn present_blobs(server: &Images, blobs: BTreeMap<String, u64>) -> anyhow::Result<Vec<String>> {
     let store = &server.images.store;
     let mut present = Vec::new();
     let mut missing_bytes = 0u64;
@@ -103,7 +103,7 @@ fn present_blobs(server: &ServerState, blobs: BTreeMap<String, u64>) -> anyhow::
     Ok(present)
 }
 
-async fn store(server: &ServerState, manifest: Digest, from_node: &mut Receiver) -> anyhow::Result<()> {
+async fn store(server: &Images, manifest: Digest, from_node: &mut Receiver) -> anyhow::Result<()> {
     let (sender, chunks) = mpsc::channel(2);
     let copy = async move {
         loop {

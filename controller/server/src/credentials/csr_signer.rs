@@ -9,6 +9,7 @@
 use crate::credentials::ca::ClusterCa;
 use crate::credentials::cert_check;
 use crate::state::Leader;
+use crate::state::features::Credentials;
 use jiff::{SignedDuration, Timestamp};
 use skiff_api::kinds;
 use skiff_api::status::Status;
@@ -53,7 +54,7 @@ enum CsrAction {
 }
 
 /// Runs while this server leads.
-pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+pub async fn run(Leader { server, leading, .. }: Leader<Credentials>) -> TaskResult {
     let user = UserInfo::service_account("kube-system", "certificate-controller", "");
     let client = leading.api.client(user).with_manager("kube-controller-manager").fenced(leading.term);
     let mut changes = leading.changes.subscribe();

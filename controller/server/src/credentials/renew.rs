@@ -3,7 +3,7 @@
 //!
 //! A step of the clock also renews it, because it was issued at startup, when the clock may have been wrong.
 
-use crate::ServerState;
+use crate::state::features::Credentials;
 use crate::state::{peer_pem, server_list, write_admin_kubeconfig};
 use anyhow::Context as _;
 use skiff_client::ServerList;
@@ -20,7 +20,7 @@ const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Credentials>) -> TaskResult {
     let mut clock = ClockSteps::subscribe();
     let mut has_failed = false;
 
@@ -37,7 +37,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 }
 
 /// Rewrites the admin kubeconfig when a server joins, leaves or moves.
-pub async fn list_servers_in_kubeconfig(server: Arc<ServerState>) -> TaskResult {
+pub async fn list_servers_in_kubeconfig(server: Arc<Credentials>) -> TaskResult {
     let stored =
         std::fs::read_to_string(server.files.admin_kubeconfig()).ok().and_then(|text| skiff_json::from_str(&text).ok());
     let mut listed = stored.map(|config: skiff_json::Value| ServerList::of(&config["clusters"][0]["cluster"]));
@@ -53,7 +53,7 @@ pub async fn list_servers_in_kubeconfig(server: Arc<ServerState>) -> TaskResult 
     }
 }
 
-fn renew_with_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
+fn renew_with_kubeconfig(server: &Credentials) -> anyhow::Result<()> {
     renew(server).context("renewing this server's certificate")?;
     write_admin_kubeconfig(server).context("renewing the administrator's kubeconfig")?;
     tracing::info!("this server's certificate was renewed");
@@ -62,12 +62,12 @@ fn renew_with_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
 
 /// The caller must hold the [lock](super::ca::ClusterCa::lock). The store's certificate is replaced first,
 /// because the API's determines whether renewal is due.
-pub fn renew(server: &ServerState) -> anyhow::Result<()> {
+pub fn renew(server: &Credentials) -> anyhow::Result<()> {
     with_virtual_ip(server, server.virtual_ip.get())
 }
 
 /// Like [`renew`], for a virtual IP that is about to apply.
-pub fn with_virtual_ip(server: &ServerState, virtual_ip: Option<IpAddr>) -> anyhow::Result<()> {
+pub fn with_virtual_ip(server: &Credentials, virtual_ip: Option<IpAddr>) -> anyhow::Result<()> {
     let mut subject = server.subject.clone();
     if let Subject::Server { names, addresses, .. } = &mut subject {
         names.extend(server.dns.api_name());

@@ -2,6 +2,7 @@
 //! invalid certificate are then closed; new requests are always checked individually.
 
 use crate::ServerState;
+use crate::state::features::Credentials;
 use skiff_daemon::tasks::TaskResult;
 use skiff_view::Changes;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tokio::sync::broadcast;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Increments [`ServerState::revocations`] on each such change.
-pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
+pub async fn watch_revocations(server: Arc<Credentials>) -> TaskResult {
     let mut changes = server.changes.subscribe();
     let mut bundles = server.cluster_ca.bundles();
     let members = || server.store.members().into_iter().map(|member| member.id).collect::<Vec<_>>();

@@ -3,13 +3,14 @@
 use super::stored::{self, Account};
 use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::features::DnsRecords;
 use skiff_api::status::Status;
 use skiff_dns_records::{Owner, Provider};
 use skiff_reconcile::records;
 use skiff_routes::Empty;
 use skiff_routes::dns::{self, Enable};
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<DnsRecords>) {
     router.json(&dns::STATUS, async |call| status(&call.server).await.map_err(unavailable));
     router.json(&dns::DISABLE, async |call| disable(&call.server).await);
     router

@@ -2,6 +2,7 @@
 
 use crate::ServerState;
 use crate::credentials::renew;
+use crate::state::features::DnsRecords;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_apiserver::ObjectStore;
@@ -63,7 +64,7 @@ pub async fn write_status(server: &ServerState, status: &Status, term: u64) -> a
 }
 
 /// Publishes both keys to this server's other tasks, and puts the API's name into its certificate. It needs no quorum.
-pub async fn follow(server: Arc<ServerState>) -> TaskResult {
+pub async fn follow(server: Arc<DnsRecords>) -> TaskResult {
     let mut certified_name = None;
 
     loop {
@@ -79,7 +80,7 @@ pub async fn follow(server: Arc<ServerState>) -> TaskResult {
 
         if certified_name != server.dns.api_name() {
             let _guard = server.cluster_ca.lock();
-            renew::renew(&server).context("adding the API's DNS name to this server's certificate")?;
+            renew::renew(&server.credentials).context("adding the API's DNS name to this server's certificate")?;
             certified_name = server.dns.api_name();
         }
         server.dns.status.send_replace(status(&server).await?);

@@ -4,6 +4,7 @@ use super::stored;
 use super::sync::ZoneSync;
 use super::wanted::{Survey, Wanted};
 use crate::state::Leader;
+use crate::state::features::DnsRecords;
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use skiff_daemon::tasks::TaskResult;
@@ -20,7 +21,7 @@ const EVENTS_PER_ROUND_MAX: usize = 20;
 const RESTORED: &str = "this cluster was restored or recovered, and the original may still serve; run \
     `skiff dns enable` to take over its records, or `skiff dns disable`";
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<DnsRecords>) -> TaskResult {
     leader.leading.wait_for_view().await?;
     let mut providers = leader.server.dns.provider.subscribe();
 
@@ -38,7 +39,7 @@ pub async fn run(leader: Leader) -> TaskResult {
     }
 }
 
-async fn reconcile(leader: &Leader, provider: &Provider, revision: u64) -> TaskResult {
+async fn reconcile(leader: &Leader<DnsRecords>, provider: &Provider, revision: u64) -> TaskResult {
     let server = &leader.server;
     let settings = &provider.settings;
     let cache_time = SignedDuration::from_secs(i64::from(settings.ttl_seconds + settings.propagation_seconds));
@@ -76,7 +77,7 @@ async fn reconcile(leader: &Leader, provider: &Provider, revision: u64) -> TaskR
 }
 
 /// Tenants cannot read the status, so a name's object gets an event.
-async fn report_obstacles(leader: &Leader, wanted: &Wanted, before: &Status, after: &Status) {
+async fn report_obstacles(leader: &Leader<DnsRecords>, wanted: &Wanted, before: &Status, after: &Status) {
     let notes = after.records.iter().filter_map(|(name, state)| {
         let is_new = before.records.get(name).is_none_or(|known| known.obstacle != state.obstacle);
         let obstacle = state.obstacle.as_ref().filter(|_| is_new)?;

@@ -2,8 +2,9 @@
 
 use crate::operations::stored::Stored;
 use crate::state::Leader;
+use crate::state::features::DnsRecords;
 use crate::state::health_inputs::Peer;
-use crate::{ServerState, virtual_ip};
+use crate::virtual_ip;
 use skiff_maintenance::Record;
 use skiff_reconcile::records::{self, Host, Selection};
 use skiff_routes::addresses::Reach;
@@ -42,7 +43,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub async fn wanted(&mut self, leader: &Leader, settings: &Settings) -> anyhow::Result<Wanted> {
+    pub async fn wanted(&mut self, leader: &Leader<DnsRecords>, settings: &Settings) -> anyhow::Result<Wanted> {
         let server = &leader.server;
         let record = Stored::read_locally(server).await?.record;
         let view = server.view.read();
@@ -91,8 +92,8 @@ impl Survey {
         Ok(Wanted { hosts, leaving })
     }
 
-    fn is_virtual_ip_stranded(&mut self, server: &ServerState) -> bool {
-        let status = server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, ip));
+    fn is_virtual_ip_stranded(&mut self, server: &DnsRecords) -> bool {
+        let status = server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, &server.health_inputs, ip));
         match status.as_ref().map(|status| &status.reach) {
             Some(Reach::Unreached) => self.is_unreached = true,
             Some(Reach::Reached) | None => self.is_unreached = false,
@@ -125,7 +126,7 @@ fn api_address(view: &View, member: &Member) -> Option<IpAddr> {
     Some(of_node.unwrap_or(advertised))
 }
 
-fn api_host(server: &ServerState, view: &View, members: &[Member]) -> Host {
+fn api_host(server: &DnsRecords, view: &View, members: &[Member]) -> Host {
     let peers = server.health_inputs.peers.borrow();
     let is_up = |member: &&Member| !member.learner && !matches!(peers.get(&member.id), Some(Peer::SilentSince(_)));
 

@@ -2,6 +2,7 @@
 
 use super::rewrite::{self, EncryptionCounts};
 use super::{ServerState, plan_txn};
+use crate::ServerState;
 use crate::messaging::router::Router;
 use crate::state::key_records::{self, KeyPlan, KeyRecords};
 use skiff_api::status::Status;
@@ -10,7 +11,7 @@ use skiff_identity::encryption::{EncryptionKey, KeyId};
 use skiff_routes::encryption::{DROP, EncryptionStatus, FORGET, ROTATE, STATUS, ServerKeyStatus};
 use skiff_store::Op;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router.json(&STATUS, async |call| report(&call.server).await);
     router.json(&ROTATE, async |call| {
         rotate(&call.server).await?;

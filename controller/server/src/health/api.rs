@@ -1,6 +1,7 @@
 //! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
 
 use crate::messaging::router::Router;
+use crate::state::features::Health;
 use crate::state::health_inputs::PAUSE_MIN;
 use crate::{ServerState, maintenance};
 use skiff_api::status::Status;
@@ -17,11 +18,11 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 /// Each costs an authorization.
 const NAMESPACES_TRIED_MAX: usize = 500;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Health>) {
     router.json(&REPORT, async |call| respond(&call.server, call.request, &call.may).await);
 }
 
-async fn respond(server: &ServerState, filter: Filter, may: &PermissionCheck) -> Result<Report, Status> {
+async fn respond(server: &Health, filter: Filter, may: &PermissionCheck) -> Result<Report, Status> {
     let scope = scope(server, filter, may).await?;
 
     let report = fresh_report(server).await;
@@ -38,7 +39,7 @@ async fn respond(server: &ServerState, filter: Filter, may: &PermissionCheck) ->
     Ok(report)
 }
 
-async fn fresh_report(server: &ServerState) -> Option<Arc<Report>> {
+async fn fresh_report(server: &Health) -> Option<Arc<Report>> {
     let inputs = &server.health_inputs;
     let requested = Instant::now();
     let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at + PAUSE_MIN >= requested);

@@ -1,6 +1,6 @@
 //! Looks for stored objects that a project's credential could no longer create.
 
-use crate::ServerState;
+use crate::state::features::Health;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::TaskResult;
 use skiff_health_controller::observations::CredentialExcess;
@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// In a large cluster, this takes at most 1 % of a core.
 const PAUSE_PER_COST: u32 = 100;
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Health>) -> TaskResult {
     let mut checked_revision = 0;
     loop {
         next_round(INTERVAL).await;

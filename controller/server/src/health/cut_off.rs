@@ -1,6 +1,7 @@
 //! The leader's task that gives the nodes whose pods are unreachable their condition, and removes it again.
 
 use crate::state::Leader;
+use crate::state::features::Health;
 use anyhow::Context as _;
 use skiff_api::kinds;
 use skiff_apiserver::PatchType;
@@ -11,7 +12,7 @@ use skiff_types::meta::format_time;
 use skiff_view::View;
 use std::collections::BTreeMap;
 
-pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+pub async fn run(Leader { server, leading, .. }: Leader<Health>) -> TaskResult {
     let client = leading.client("node-controller");
     let nodes = kinds::by_resource("", "v1", "nodes").context("the API has no nodes")?;
     let mut reports = server.health.subscribe();

@@ -1,13 +1,13 @@
 //! Exports the problems as the metric `skiff_problem`, with a bounded number of series.
 
-use crate::ServerState;
+use crate::state::features::Health;
 use skiff_daemon::metrics::{family, labels};
 use skiff_health::Problem;
 use std::collections::BTreeMap;
 
 const SERIES_MAX: usize = 500;
 
-pub fn metrics(server: &ServerState) -> String {
+pub fn metrics(server: &Health) -> String {
     let Some(report) = server.health.borrow().clone() else { return String::new() };
 
     let series = select(&report.problems).into_iter().map(|problem| {

@@ -16,7 +16,7 @@ pub mod prospects;
 pub(crate) use api::routes;
 pub use metric::metrics;
 
-use crate::ServerState;
+use crate::state::features::Health;
 use crate::state::health_inputs::PAUSE_MIN;
 use background::Background;
 use observer::Observer;
@@ -55,7 +55,7 @@ impl Tenants {
     }
 }
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Health>) -> TaskResult {
     let inputs = &server.health_inputs;
     let mut leadership = server.store.leadership();
     let mut is_ready = server.is_ready.subscribe();

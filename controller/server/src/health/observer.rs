@@ -3,6 +3,7 @@
 use super::certificates::Certificates;
 use super::own;
 use crate::operations::stored::Stored;
+use crate::state::features::Health;
 use crate::state::health_inputs::Peer;
 use crate::{ServerState, backup, virtual_ip};
 use anyhow::Context as _;
@@ -33,8 +34,8 @@ pub struct Observer {
 
 impl Observer {
     /// Leaves out the sites, which may take long to list. The certificates are those of the last evaluation's sites.
-    pub async fn observe(&mut self, server: &Arc<ServerState>, last_sites: &Sites) -> Observations {
-        let backups = tokio::time::timeout(READ_TIMEOUT, backup::cluster_status(server)).await;
+    pub async fn observe(&mut self, server: &Arc<Health>, last_sites: &Sites) -> Observations {
+        let backups = tokio::time::timeout(READ_TIMEOUT, backup::cluster_status(&server.backups)).await;
         let backups = tasks::report(backups.context("no response").flatten().context("reading the state of backups"));
 
         // The leader's task for maintenance reports an error.
@@ -54,7 +55,7 @@ impl Observer {
             nodes: nodes(server, &view),
             view: View::clone(&view),
             sites: Sites::default(),
-            virtual_ip: server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, ip)),
+            virtual_ip: server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, &server.health_inputs, ip)),
             probes: server.health_inputs.probes.borrow().clone(),
             prospects: server.health_inputs.prospects.borrow().clone(),
             credential_excesses: server.health_inputs.credential_excesses.borrow().clone(),
@@ -66,7 +67,7 @@ impl Observer {
         }
     }
 
-    fn role(&mut self, server: &ServerState, own_health: &ServerHealth) -> Role {
+    fn role(&mut self, server: &Health, own_health: &ServerHealth) -> Role {
         self.leaderless_since = (!own_health.has_leader).then(|| self.leaderless_since.unwrap_or_else(Instant::now));
 
         match self.leaderless_since {
@@ -76,7 +77,7 @@ impl Observer {
         }
     }
 
-    fn servers(&mut self, server: &ServerState, own_health: ServerHealth) -> BTreeMap<String, Server> {
+    fn servers(&mut self, server: &Health, own_health: ServerHealth) -> BTreeMap<String, Server> {
         let peers = server.health_inputs.peers.borrow().clone();
         let reported = |peer: &Peer| if let Peer::Reports(report) = peer { report.health.committed_index } else { 0 };
         let committed = peers.values().map(reported).fold(own_health.committed_index, u64::max);

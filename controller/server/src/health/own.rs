@@ -1,6 +1,7 @@
 //! This server's measurements of itself, for its own list of problems and for those of the other servers.
 
-use crate::{ServerState, dns};
+use crate::dns;
+use crate::state::features::Health;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use skiff_daemon::polling::next_round;
@@ -18,7 +19,7 @@ use std::time::Instant;
 /// A fetch also fails while the server that has the image restarts.
 const IMAGE_ATTEMPTS: u32 = 3;
 
-pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
+pub async fn monitor_disk(server: Arc<Health>) -> TaskResult {
     let mut monitor = DiskMonitor::new(server.options.data_dir.clone());
     loop {
         server.health_inputs.own.disk.send_replace(monitor.sample().await);
@@ -26,7 +27,7 @@ pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
     }
 }
 
-pub async fn monitor_process(server: Arc<ServerState>) -> TaskResult {
+pub async fn monitor_process(server: Arc<Health>) -> TaskResult {
     let mut monitor = ProcessMonitor::new(Role::Server, std::process::id() as i32);
     loop {
         let requests = server.api.get().map_or(0, |api| api.completed_requests());
@@ -38,7 +39,7 @@ pub async fn monitor_process(server: Arc<ServerState>) -> TaskResult {
 }
 
 /// Reads only memory.
-pub fn health(server: &ServerState) -> ServerHealth {
+pub fn health(server: &Health) -> ServerHealth {
     let measurements = &server.health_inputs.own;
     let status = server.store.status();
     let is_leader = status.leadership.is_leader();
@@ -83,7 +84,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
     }
 }
 
-fn image_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {
+fn image_problem(server: &Health, now: Timestamp) -> Option<Problem> {
     let missing = server.health_inputs.own.missing_images.borrow();
     let lasting = missing.iter().filter(|(_, attempts)| **attempts >= IMAGE_ATTEMPTS);
     let images = Some(names(lasting.map(|(image, _)| image.as_str()))).filter(|images| !images.is_empty())?;
@@ -95,7 +96,7 @@ fn image_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {
     Some(problem.with_evidence([images]))
 }
 
-fn storage_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {
+fn storage_problem(server: &Health, now: Timestamp) -> Option<Problem> {
     if let Some(status) = &*server.storage.borrow() {
         return storage::problem(status, now);
     }

@@ -1,6 +1,7 @@
 //! Polls the other servers for their measurements of themselves.
 
 use crate::ServerState;
+use crate::state::features::Health;
 use crate::state::health_inputs::{Peer, Peers};
 use anyhow::Context as _;
 use futures_util::future::join_all;
@@ -22,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// While a server is newly silent, so that one lost request does not make it count as down.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Health>) -> TaskResult {
     let inputs = &server.health_inputs;
     // Only the connections that have just worked, by address.
     let mut channels = BTreeMap::<String, Channel>::new();

@@ -1,7 +1,7 @@
 //! Has nodes run the probes that the evaluation has planned. One node's success is enough.
 
-use crate::ServerState;
 use crate::messaging::probes::run_batch;
+use crate::state::features::Health;
 use skiff_daemon::tasks::TaskResult;
 use skiff_health::probe::{PROBES_MAX, Probe, Records};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(4);
 /// A path that has never worked may be closed on purpose, so it gets only this many early retries.
 const RETRIES_MAX: u32 = 12;
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Health>) -> TaskResult {
     let inputs = &server.health_inputs;
     let mut plans = inputs.probe_plan.subscribe();
     let mut records = Records::new();

@@ -1,7 +1,7 @@
 //! Keeps the prospects of the running pods current. They need a scheduler's run for each node, so they have a task and
 //! a slower pace of their own.
 
-use crate::ServerState;
+use crate::state::features::Health;
 use jiff::Timestamp;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::TaskResult;
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 /// In a large cluster, this takes at most 2 % of a core.
 const PAUSE_PER_COST: u32 = 50;
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Health>) -> TaskResult {
     let mut previous = Prospects::new();
     let mut revision = 0;
 

@@ -5,6 +5,7 @@ pub mod problems;
 
 use crate::messaging::router::{Call, Router};
 use crate::messaging::tunnel;
+use crate::state::features::History;
 use axum::body::{Body, to_bytes};
 use futures_util::stream::{self, StreamExt as _};
 use http::header::{CONTENT_TYPE, HOST};
@@ -23,7 +24,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(8);
 const NODE_BYTES: usize = 1 << 20;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<History>) {
     router.json(&REPORT, respond);
 }
 
@@ -46,7 +47,7 @@ fn invalid(error: InvalidQuery) -> Status {
     Status::bad_request(error.to_string())
 }
 
-async fn respond(call: Call<Filter>) -> Result<Report, Status> {
+async fn respond(call: Call<History, Filter>) -> Result<Report, Status> {
     let Call { server, request: filter, may, head, .. } = call;
     authorize(&filter, &may).await?;
 

@@ -1,6 +1,7 @@
 //! Records when each problem began. Every server appends its own findings to a file of JSON lines, outside Raft.
 
 use crate::ServerState;
+use crate::state::features::History;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::{Problem, Severity, Subject};
 use skiff_routes::history::{NodeQuery, PastProblem};
@@ -58,7 +59,7 @@ impl Ongoing {
     }
 }
 
-pub async fn record(server: Arc<ServerState>) -> TaskResult {
+pub async fn record(server: Arc<History>) -> TaskResult {
     let mut reports = server.health.subscribe();
     let mut ongoing = Ongoing::default();
 

@@ -2,8 +2,8 @@
 
 use super::catalog;
 use super::replicate::{lookup_on, others};
-use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::features::Images;
 use crate::state::images::blocking;
 use skiff_api::status::Status;
 use skiff_fleet::NodeApiError;
@@ -13,18 +13,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::transport::Channel;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Images>) {
     router.json(&UNCOPIED, async |call| {
         only_copies(&call.server).await.map_err(|error| Status::service_unavailable(error.to_string()))
     });
 }
 
 /// The images that each server alone has.
-pub(crate) async fn only_copies(server: &Arc<ServerState>) -> Result<ByServer, NodeApiError> {
+pub(crate) async fn only_copies(server: &Arc<Images>) -> Result<ByServer, NodeApiError> {
     Ok(uncopied(&survey(server).await?))
 }
 
-async fn survey(server: &Arc<ServerState>) -> Result<ByServer, NodeApiError> {
+async fn survey(server: &Arc<Images>) -> Result<ByServer, NodeApiError> {
     let records = catalog::all(&server.store).await?;
     let queries = others(server).into_iter().map(|(name, channel)| held_by(name, channel, &records));
     let mut held = ByServer::from_iter(futures_util::future::join_all(queries).await);

@@ -1,7 +1,7 @@
 //! Reads the settings of an image for a deployment, which would otherwise start a pod to learn them.
 
 use super::operations;
-use crate::ServerState;
+use crate::state::features::Images;
 use crate::state::images::{blocking, rejected};
 use skiff_compose_proto::annotations::IMAGE_FIELDS;
 use skiff_fleet::NodeApiError;
@@ -14,11 +14,7 @@ use skiff_runtime::image::{Digest, ImageName, architecture};
 const SETTINGS_BYTES_MAX: usize = 16 << 10;
 
 /// Returns `None` unless the pods of the namespace would get the image from this server.
-pub async fn inspect(
-    server: &ServerState,
-    namespace: &str,
-    reference: &str,
-) -> Result<Option<Inspected>, NodeApiError> {
+pub async fn inspect(server: &Images, namespace: &str, reference: &str) -> Result<Option<Inspected>, NodeApiError> {
     let Some(found) = operations::find(server, reference, Some(namespace)).await? else { return Ok(None) };
     let digest = ImageName::parse(reference).map_err(rejected)?.digest.unwrap_or_else(|| found.root.clone());
 

@@ -17,8 +17,8 @@ mod replicate;
 mod retained;
 pub(crate) mod routes;
 
-use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::features::Images;
 use skiff_apiserver::Service;
 use skiff_daemon::tasks::Tasks;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub use replicate::run as replicate;
 
 /// Returns the registry service for the API server, adds the routes for images, and starts the cleanup of abandoned
 /// uploads.
-pub fn registry(tasks: &Tasks<Arc<ServerState>>, router: &mut Router) -> Service {
+pub fn registry(tasks: &Tasks<Arc<Images>>, router: &mut Router<Images>) -> Service {
     let (registry, service) = registry_api::open(tasks.context());
     routes::add(router, &registry);
 

@@ -2,7 +2,7 @@
 
 use super::replicate::{self, record};
 use super::{catalog, naming, retained};
-use crate::ServerState;
+use crate::state::features::Images;
 use crate::state::images::{blocking, rejected};
 use skiff_fleet::NodeApiError;
 use skiff_images::transfer;
@@ -17,7 +17,7 @@ fn not_found(reference: &str) -> String {
 
 /// Adds images to the catalog. Returns once all reachable servers have them, so that losing this server loses no image.
 pub(crate) async fn publish(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     named: Vec<(ImageName, Digest)>,
     entering: tokio::sync::RwLockReadGuard<'_, ()>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
@@ -26,7 +26,7 @@ pub(crate) async fn publish(
 
 /// Like [`publish`], but only the pods of `namespace` may run the images, unless that is empty.
 pub(crate) async fn publish_private(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     named: Vec<(ImageName, Digest)>,
     namespace: &str,
     entering: tokio::sync::RwLockReadGuard<'_, ()>,
@@ -48,7 +48,7 @@ pub(crate) async fn publish_private(
 
 /// Imports an archive into the cluster. Returns one record per name, at least one.
 pub async fn import(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     chunks: mpsc::Receiver<pb::ImageChunk>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     let entering = server.images.entering.read().await;
@@ -74,7 +74,7 @@ pub async fn import(
 
 /// Pulls an image from its registry into the cluster.
 pub async fn pull(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     request: pb::PullRequest,
     progress: tokio::sync::watch::Sender<pb::PullProgress>,
 ) -> Result<pb::ImageRecord, NodeApiError> {
@@ -123,7 +123,7 @@ fn user_of(request: &pb::ImageRequest) -> Option<&str> {
 /// Resolves a reference by tag, or by the digest of a manifest or of an index that contains it. A `namespace` also gets
 /// its own copies, but no private image of another.
 pub(super) async fn find(
-    server: &ServerState,
+    server: &Images,
     reference: &str,
     namespace: Option<&str>,
 ) -> Result<Option<Resolved>, NodeApiError> {
@@ -146,7 +146,7 @@ pub(super) async fn find(
 }
 
 pub(super) async fn find_by_name(
-    server: &ServerState,
+    server: &Images,
     name: ImageName,
     namespace: Option<&str>,
 ) -> Result<Option<Resolved>, NodeApiError> {
@@ -172,7 +172,7 @@ pub(super) async fn find_by_name(
 
 /// Lists the catalog, or looks up one reference if this server has it completely. With an architecture, returns that
 /// platform's manifest.
-pub async fn list(server: &Arc<ServerState>, request: pb::ImageRequest) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
+pub async fn list(server: &Arc<Images>, request: pb::ImageRequest) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     if request.reference.is_empty() {
         return catalog::all(&server.store).await;
     }
@@ -182,7 +182,7 @@ pub async fn list(server: &Arc<ServerState>, request: pb::ImageRequest) -> Resul
 
 /// The record of a manifest or index with its blobs, unless this server lacks some, or the requested platform.
 pub(super) async fn describe(
-    server: &ServerState,
+    server: &Images,
     Resolved { root, is_private }: Resolved,
     request: pb::ImageRequest,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
@@ -217,7 +217,7 @@ pub(super) async fn describe(
 
 /// Streams an image archive under the requested name.
 pub async fn send(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     request: pb::ImageRequest,
 ) -> Result<mpsc::Receiver<pb::ImageChunk>, NodeApiError> {
     let mut name = ImageName::parse(&request.reference).map_err(rejected)?;
@@ -242,7 +242,7 @@ pub async fn send(
 }
 
 /// Removes a name from the catalog. Servers then delete unreferenced blobs; nodes retain their copies.
-pub async fn remove(server: &Arc<ServerState>, reference: &str) -> Result<pb::ImageRecord, NodeApiError> {
+pub async fn remove(server: &Arc<Images>, reference: &str) -> Result<pb::ImageRecord, NodeApiError> {
     let name = naming::name(server, reference).map_err(rejected)?;
     let mut removed = catalog::remove(&server.store, &name.to_string()).await?;
     if let Some(old) = name.without_library() {

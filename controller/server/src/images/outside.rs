@@ -7,6 +7,7 @@ use super::catalog::{self, unavailable};
 use super::operations::publish_private;
 use crate::ServerState;
 use crate::messaging::tunnel;
+use crate::state::features::Images;
 use crate::state::images::{blocking, rejected};
 use axum::body::{Body, to_bytes};
 use axum::response::Response;
@@ -35,7 +36,7 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// `login` is the deployer's Docker configuration, which is tried before the namespace's pull secrets.
 pub async fn copy(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     namespace: &str,
     name: &ImageName,
     login: String,
@@ -114,7 +115,7 @@ fn architectures(server: &ServerState) -> BTreeSet<String> {
 }
 
 /// The blobs of the namespace's earlier copies from this repository. It has not shown access to any other.
-async fn held_blobs(server: &ServerState, family: &str) -> Result<BTreeSet<String>, NodeApiError> {
+async fn held_blobs(server: &Images, family: &str) -> Result<BTreeSet<String>, NodeApiError> {
     let records = catalog::of(&server.store, family).await?;
     let store = server.images.store.clone();
 
@@ -145,7 +146,7 @@ async fn request(server: &ServerState, node: &str, download: &Download) -> Resul
 }
 
 /// Stores the blobs of the node's archive.
-async fn receive(server: &ServerState, response: Response) -> Result<NamedManifest, NodeApiError> {
+async fn receive(server: &Images, response: Response) -> Result<NamedManifest, NodeApiError> {
     let bytes = response.headers().get(Download::BYTES).and_then(|value| value.to_str().ok()?.parse().ok());
     if !server.images.store.has_space(bytes.unwrap_or_default()) {
         let name = &server.options.name;

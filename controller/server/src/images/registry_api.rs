@@ -6,7 +6,7 @@
 
 use super::replicate::record;
 use super::{catalog, replicate, retained};
-use crate::ServerState;
+use crate::state::features::Images;
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -27,7 +27,7 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"skiff\"")
 
 /// Backs the registry's names with the catalog.
 pub struct CatalogNames {
-    server: Arc<ServerState>,
+    server: Arc<Images>,
 }
 
 fn entry(record: &pb::ImageRecord) -> Option<NameEntry> {
@@ -64,7 +64,7 @@ struct RegistryService {
 }
 
 /// Returns the registry over this server's images, and its service for the API server.
-pub fn open(server: &Arc<ServerState>) -> (Arc<Registry<CatalogNames>>, Service) {
+pub fn open(server: &Arc<Images>) -> (Arc<Registry<CatalogNames>>, Service) {
     let names = CatalogNames { server: server.clone() };
     let registry = Arc::new(Registry::new(server.images.store.clone(), names, server.images.held.clone()));
     (registry.clone(), Service(Arc::new(RegistryService { registry })))

@@ -3,7 +3,7 @@
 
 use super::catalog::{self, PREFIX};
 use super::{naming, retained};
-use crate::ServerState;
+use crate::state::features::Images;
 use crate::state::images::blocking;
 use anyhow::Context as _;
 use skiff_client::grpc;
@@ -30,7 +30,7 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for an image lookup on another server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<Images>) -> TaskResult {
     loop {
         let request = WatchRequest { range: KeyRange::prefix(PREFIX), ..Default::default() };
         let watcher = server.store.watch(request).await.context("watching the image catalog")?;
@@ -39,7 +39,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 }
 
 /// Reconciles on catalog changes until the watch closes.
-async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
+async fn follow(server: &Arc<Images>, mut watcher: Watcher) -> TaskResult {
     let mut next_release = Instant::now();
     let mut unused_copies = retained::UnusedCopies::default();
     loop {
@@ -65,7 +65,7 @@ async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
     }
 }
 
-async fn reconcile(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
+async fn reconcile(server: &Arc<Images>) -> Result<(), NodeApiError> {
     naming::record(server).await.map_err(catalog::unavailable)?;
 
     let catalogue = adopt(server, catalog::all(&server.store).await?).await?;
@@ -94,7 +94,7 @@ fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
 
 /// Fills in the manifest of records from older versions, which stored images unpacked, if this server has the image.
 async fn adopt(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     mut catalogue: Vec<pb::ImageRecord>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     for record in catalogue.iter_mut().filter(|record| record.manifest.is_empty()) {
@@ -129,7 +129,7 @@ fn referenced_digests(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Opti
 }
 
 /// Deletes unreferenced blobs, unless an import is in progress.
-async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
+async fn collect(server: &Arc<Images>) -> Result<(), NodeApiError> {
     let Ok(_alone) = server.images.entering.try_write() else { return Ok(()) };
 
     let catalogue = catalog::all(&server.store).await?;
@@ -149,7 +149,7 @@ async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
 }
 
 /// Fetches an image from the first server whose copy matches the catalog. Returns whether that succeeded.
-async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) -> bool {
+async fn fetch(server: &Arc<Images>, record: &pb::ImageRecord) -> bool {
     if !fits(&server.images.store, record) {
         tracing::warn!(
             "not enough disk space for the image {}: remove other images, or use a larger disk",
@@ -187,7 +187,7 @@ pub(super) async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb:
     Ok(response.into_inner().images.into_iter().next())
 }
 
-pub(super) fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
+pub(super) fn others(server: &Arc<Images>) -> Vec<(String, Channel)> {
     let members = server
         .store
         .members()
@@ -202,7 +202,7 @@ pub(super) fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
 }
 
 /// Waits until all reachable servers have these images.
-pub async fn wait_for_replication(server: &Arc<ServerState>, records: &[pb::ImageRecord]) {
+pub async fn wait_for_replication(server: &Arc<Images>, records: &[pb::ImageRecord]) {
     let requests = others(server).into_iter().map(|(peer, channel)| async move {
         let arrived = tokio::time::timeout(REPLICATION_TIMEOUT, await_images(channel, records)).await;
         if !matches!(arrived, Ok(Ok(()))) {
@@ -227,7 +227,7 @@ async fn await_images(channel: Channel, records: &[pb::ImageRecord]) -> Result<(
 
 /// Builds the catalog record of a local manifest.
 pub(super) async fn record(
-    server: &ServerState,
+    server: &Images,
     name: &ImageName,
     manifest: &Digest,
 ) -> Result<pb::ImageRecord, NodeApiError> {

@@ -5,6 +5,7 @@ use super::{catalog, inspection, naming, operations, outside};
 use crate::ServerState;
 use crate::messaging::response::Reply;
 use crate::messaging::router::{Call, Router};
+use crate::state::features::Images;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use skiff_api::status::Status;
@@ -29,7 +30,7 @@ type Registry = Arc<skiff_registry::Registry<CatalogNames>>;
 const INSPECTED_MAX: usize = 1000;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-pub fn add(router: &mut Router, registry: &Registry) {
+pub fn add(router: &mut Router<Images>, registry: &Registry) {
     router.json(&images::LIST, list);
     router.json(&images::REMOVE, remove);
     router.reply(&images::PULL, pull);
@@ -42,7 +43,7 @@ pub fn add(router: &mut Router, registry: &Registry) {
     router.json(&images::PUBLISH, move |call| publish(publisher.clone(), call));
 }
 
-async fn list(Call { server, may, .. }: Call<()>) -> Result<Vec<ImageRecord>, Status> {
+async fn list(Call { server, may, .. }: Call<Images, ()>) -> Result<Vec<ImageRecord>, Status> {
     let mut readable = Vec::new();
     let reads_all = may(read_in("")).await;
     for record in catalog::all(&server.store).await.map_err(failed)? {
@@ -69,7 +70,10 @@ async fn reads_in_any_namespace(server: &ServerState, may: &PermissionCheck) -> 
     false
 }
 
-async fn find(registry: Registry, Call { server, request, may, .. }: Call<Lookup>) -> Result<Option<Found>, Status> {
+async fn find(
+    registry: Registry,
+    Call { server, request, may, .. }: Call<Images, Lookup>,
+) -> Result<Option<Found>, Status> {
     let name = naming::name(&server, &request.reference).map_err(invalid)?;
     let by_host = naming::by_recorded_host(&server.store, &name).await.map_err(catalog::unavailable).map_err(failed)?;
 
@@ -105,7 +109,7 @@ async fn find(registry: Registry, Call { server, request, may, .. }: Call<Lookup
     Ok(None)
 }
 
-async fn plan(registry: Registry, Call { server, request, may, .. }: Call<Offer>) -> Result<Plan, Status> {
+async fn plan(registry: Registry, Call { server, request, may, .. }: Call<Images, Offer>) -> Result<Plan, Status> {
     let repository = Repository::of(&naming::name(&server, &request.reference).map_err(invalid)?);
     require(&may, right(Action::Push, &repository)).await?;
 
@@ -125,7 +129,7 @@ async fn plan(registry: Registry, Call { server, request, may, .. }: Call<Offer>
     Ok(Plan { repository: repository.path, missing: missing.iter().map(Digest::to_string).collect() })
 }
 
-async fn publish(registry: Registry, call: Call<Vec<Naming>>) -> Result<Vec<ImageRecord>, Status> {
+async fn publish(registry: Registry, call: Call<Images, Vec<Naming>>) -> Result<Vec<ImageRecord>, Status> {
     let Call { server, request, may, .. } = call;
     if request.is_empty() {
         return Err(invalid("the request names no image"));
@@ -151,14 +155,14 @@ async fn publish(registry: Registry, call: Call<Vec<Naming>>) -> Result<Vec<Imag
     Ok(records.into_iter().map(record_of).collect())
 }
 
-async fn remove(Call { server, request, may, .. }: Call<String>) -> Result<ImageRecord, Status> {
+async fn remove(Call { server, request, may, .. }: Call<Images, String>) -> Result<ImageRecord, Status> {
     let name = naming::name(&server, &request).map_err(invalid)?;
     require(&may, right_on(Action::Delete, &name)).await?;
 
     operations::remove(&server, &request).await.map(record_of).map_err(failed)
 }
 
-async fn pull(Call { server, request, may, .. }: Call<Pull>) -> Result<Reply<Stream>, Status> {
+async fn pull(Call { server, request, may, .. }: Call<Images, Pull>) -> Result<Reply<Stream>, Status> {
     require(&may, create_anywhere(&ImageName::parse(&request.reference).map_err(invalid)?)).await?;
 
     let (sender, progress) = tokio::sync::watch::channel(pb::PullProgress::default());
@@ -166,7 +170,7 @@ async fn pull(Call { server, request, may, .. }: Call<Pull>) -> Result<Reply<Str
     Ok(report(async move { operations::pull(&server, request, sender).await }, progress))
 }
 
-async fn copy(Call { server, request, may, .. }: Call<CopyRequest>) -> Result<Reply<Stream>, Status> {
+async fn copy(Call { server, request, may, .. }: Call<Images, CopyRequest>) -> Result<Reply<Stream>, Status> {
     let name = ImageName::parse(&request.pull.reference).map_err(invalid)?;
     require_pods(&may, &request.namespace).await?;
     require(&may, right_on(Action::Push, &name.copy_in(&request.namespace))).await?;
@@ -179,7 +183,9 @@ async fn copy(Call { server, request, may, .. }: Call<CopyRequest>) -> Result<Re
     ))
 }
 
-async fn inspect(Call { server, request, may, .. }: Call<Inspect>) -> Result<BTreeMap<String, Inspected>, Status> {
+async fn inspect(
+    Call { server, request, may, .. }: Call<Images, Inspect>,
+) -> Result<BTreeMap<String, Inspected>, Status> {
     require_pods(&may, &request.namespace).await?;
 
     let mut found = BTreeMap::new();

@@ -26,7 +26,7 @@ const NODE_BYTES: usize = 1 << 20;
 /// How often a follower looks for nodes that have joined.
 const NODES_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router.reply(&skiff_routes::logs::MERGED, respond);
 }
 
@@ -40,7 +40,7 @@ fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permis
     }
 }
 
-async fn respond(call: Call<Query, String>) -> Result<Reply<Stream>, Status> {
+async fn respond(call: Call<ServerState, Query, String>) -> Result<Reply<Stream>, Status> {
     let Call { server, parameters: namespace, request: query, may, head } = call;
     LabelSelector::parse(&query.label_selector).map_err(|error| Status::bad_request(error.to_string()))?;
 

@@ -5,6 +5,7 @@ use crate::membership::members;
 use crate::messaging::events;
 use crate::operations::rehearsal;
 use crate::state::Leader;
+use crate::state::features::Maintenance;
 use crate::{ServerState, volumes};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
@@ -27,7 +28,7 @@ struct Actor<'s> {
 }
 
 /// Only administrators and the maintenance window start reboots, which run as the server.
-pub async fn carry_out(leader: &Leader, operation: Option<&Operation>, effects: Vec<Effect>) -> Results {
+pub async fn carry_out(leader: &Leader<Maintenance>, operation: Option<&Operation>, effects: Vec<Effect>) -> Results {
     let requester =
         operation.filter(|operation| operation.request.is_some()).map_or_else(UserInfo::apiserver, |operation| {
             let Requester { name, uid, groups, extra } = operation.requester.clone();

@@ -7,6 +7,7 @@ use crate::messaging::response::conflict;
 use crate::messaging::router::{Call, Router};
 use crate::operations::claims;
 use crate::operations::stored::{self, Stored};
+use crate::state::features::Maintenance;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use skiff_api::status::Status;
@@ -17,7 +18,7 @@ use skiff_routes::Empty;
 use skiff_routes::capabilities::Capability;
 use skiff_routes::operations::{CANCEL, LIST, PROBE, Plan, Progress, RESTORE, Request, RestoreClaim, START, Start};
 
-pub(super) fn routes(router: &mut Router) {
+pub(super) fn routes(router: &mut Router<Maintenance>) {
     router.json(&LIST, list);
     router.json(&START, start);
     router.json(&CANCEL, cancel);
@@ -84,7 +85,7 @@ async fn ensure_led(server: &ServerState, request: &Request) -> Result<(), Statu
     unable.map_or(Ok(()), |(member, _)| Err(without_controllers(&member.name)))
 }
 
-async fn list(Call { server, may, .. }: Call<()>) -> Result<Vec<Progress>, Status> {
+async fn list(Call { server, may, .. }: Call<Maintenance, ()>) -> Result<Vec<Progress>, Status> {
     require(rights::may_follow(&may).await)?;
     let is_administrator = rights::is_administrator(&may).await;
     let record = Stored::read(&server).await.map_err(status_of)?.record;
@@ -94,7 +95,7 @@ async fn list(Call { server, may, .. }: Call<()>) -> Result<Vec<Progress>, Statu
     Ok(all.filter(|progress| is_administrator || !rights::needs_administrator(&progress.request)).collect())
 }
 
-async fn start(call: Call<Start>) -> Result<Plan, Status> {
+async fn start(call: Call<Maintenance, Start>) -> Result<Plan, Status> {
     let UserInfo { name, uid, groups, extra } = call.user();
     let requester = Requester { name, uid, groups, extra };
     let Call { server, request: start, may, .. } = call;
@@ -136,7 +137,7 @@ async fn start(call: Call<Start>) -> Result<Plan, Status> {
     }
 }
 
-async fn cancel(call: Call<u64>) -> Result<Empty, Status> {
+async fn cancel(call: Call<Maintenance, u64>) -> Result<Empty, Status> {
     let user = call.user().name;
     let Call { server, request: id, may, .. } = call;
     require(rights::may_follow(&may).await)?;
@@ -160,7 +161,7 @@ async fn cancel(call: Call<u64>) -> Result<Empty, Status> {
     Ok(Empty {})
 }
 
-async fn claim_restore(call: Call<RestoreClaim>) -> Result<Empty, Status> {
+async fn claim_restore(call: Call<Maintenance, RestoreClaim>) -> Result<Empty, Status> {
     let user = call.user().name;
     let Call { server, request: RestoreClaim { id, nodes, volumes, is_over }, .. } = call;
 

@@ -1,6 +1,7 @@
 //! Collects what a machine holds, before its removal begins.
 
 use crate::messaging::tunnel;
+use crate::state::features::Maintenance;
 use crate::{ServerState, backup, images, storage};
 use anyhow::{Context as _, Result, ensure};
 use axum::body::to_bytes;
@@ -18,14 +19,14 @@ const NODES_AT_ONCE: usize = 64;
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-pub async fn of(server: &Arc<ServerState>, name: &str, is_running_server: bool) -> Result<Holdings> {
+pub async fn of(server: &Arc<Maintenance>, name: &str, is_running_server: bool) -> Result<Holdings> {
     let mut holdings = Holdings { folders: backup::folders_on(server, name).await?, ..Holdings::default() };
 
     if !server.view.read().storage_machines().is_empty() {
         holdings.storage = Some(storage::current_status(server).await?);
     }
     if is_running_server {
-        holdings.images = images::copies::only_copies(server).await?.remove(name).unwrap_or_default();
+        holdings.images = images::copies::only_copies(&server.images).await?.remove(name).unwrap_or_default();
         holdings.connections = connections(server, name).await;
     }
     Ok(holdings)

@@ -16,12 +16,13 @@ mod upgrade;
 mod window;
 
 use crate::messaging::router::Router;
+use crate::state::features::Maintenance;
 
 pub(crate) use rights::may_follow;
 pub(crate) use task::run;
 pub use window::{InvalidWindow, Window};
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Maintenance>) {
     api::routes(router);
     reboot_api::routes(router);
     upgrade::routes(router);

@@ -4,6 +4,7 @@ use super::machines::{self, Probe};
 use super::window::Window;
 use super::{holdings, site_ports};
 use crate::operations::{claims, stored};
+use crate::state::features::Maintenance;
 use crate::{ServerState, dns, storage, virtual_ip};
 use anyhow::Result;
 use futures_util::future::join_all;
@@ -17,14 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The current or next opening. `None` if the cluster has no window.
-pub fn opening(server: &ServerState) -> Option<Range<Timestamp>> {
+pub fn opening(server: &Maintenance) -> Option<Range<Timestamp>> {
     let window = Window::parse(&server.reboots.window.borrow());
     let window = window.inspect_err(|error| tracing::warn!("ignoring the cluster's --reboot-window: {error}"));
     window.ok()??.opening(Timestamp::now())
 }
 
 /// The observations that cost nothing. Every voter counts as up.
-pub fn from_memory(server: &ServerState) -> Observations {
+pub fn from_memory(server: &Maintenance) -> Observations {
     let (learners, voters): (Vec<_>, Vec<_>) = server.store.members().into_iter().partition(|member| member.learner);
 
     Observations {
@@ -36,7 +37,7 @@ pub fn from_memory(server: &ServerState) -> Observations {
     }
 }
 
-pub async fn add(server: &Arc<ServerState>, needs: Needs, seen: &mut Observations) -> Result<()> {
+pub async fn add(server: &Arc<Maintenance>, needs: Needs, seen: &mut Observations) -> Result<()> {
     if needs.other_work {
         seen.is_upgrade_locked = claims::is_upgrade_locked(server).await?;
         seen.changing_storage = storage::changing_machines(server).await;
@@ -75,11 +76,11 @@ pub async fn add(server: &Arc<ServerState>, needs: Needs, seen: &mut Observation
     Ok(())
 }
 
-fn still_addressed(server: &ServerState, name: &str) -> Option<String> {
+fn still_addressed(server: &Maintenance, name: &str) -> Option<String> {
     if let Some(ip) = server.virtual_ip.get()
         && server.options.virtual_ip_program.is_some()
     {
-        let status = virtual_ip::api::status(server, ip);
+        let status = virtual_ip::api::status(server, &server.health_inputs, ip);
         if status.holders == [name] && status.candidates.len() > 1 && !status.problems.is_empty() {
             return Some(format!("the virtual IP may not be able to leave it: {}", status.problems[0]));
         }
@@ -105,7 +106,7 @@ async fn probe_voters(server: &ServerState, seen: &mut Observations) {
 }
 
 /// Whether the list of problems reflects a report that the node has sent after `since`.
-fn has_evaluated_report(server: &ServerState, node: &str, since: Timestamp) -> bool {
+fn has_evaluated_report(server: &Maintenance, node: &str, since: Timestamp) -> bool {
     let view = server.view.read();
     let reports = server.heartbeats.health.of_nodes(|name| view.nodes.get(&Key::new("", name)).is_some());
     let age_max = Duration::try_from(Timestamp::now().duration_since(since)).unwrap_or_default();

@@ -3,32 +3,32 @@
 
 use super::api::{ensure_started, ensure_supported, status_of};
 use super::{machines, observe};
-use crate::ServerState;
 use crate::messaging::relay;
 use crate::messaging::response::{Reply, conflict};
 use crate::messaging::router::{Call, Router};
 use crate::operations::stored::Stored;
+use crate::state::features::Maintenance;
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
 use skiff_api::status::Status;
 use skiff_maintenance::{Needs, Observations, World, reboot_needs, submit_reboot};
 use skiff_routes::reboot::{CHANGE, FORWARDED, Overview, PROBE, Request, STATUS};
 
-pub(super) fn routes(router: &mut Router) {
+pub(super) fn routes(router: &mut Router<Maintenance>) {
     router.json(&STATUS, overview);
     router.json(&PROBE, overview);
     router.reply(&CHANGE, |call| change_on_leader(with_requester(call), true));
     router.reply(&FORWARDED, |call| change_on_leader(call, false));
 }
 
-async fn overview(Call { server, .. }: Call<()>) -> Result<Overview, Status> {
+async fn overview(Call { server, .. }: Call<Maintenance, ()>) -> Result<Overview, Status> {
     ensure_started(&server).await?;
 
     let run = Stored::read(&server).await.map_err(status_of)?.record.run().cloned();
     Ok(Overview { run, plan: None, window: observe::opening(&server) })
 }
 
-fn with_requester(mut call: Call<Request>) -> Call<Request> {
+fn with_requester(mut call: Call<Maintenance, Request>) -> Call<Maintenance, Request> {
     let user = call.user();
     if let Request::Start { requester, .. } = &mut call.request {
         *requester = user.name;
@@ -37,7 +37,7 @@ fn with_requester(mut call: Call<Request>) -> Call<Request> {
 }
 
 async fn change_on_leader(
-    Call { server, request, .. }: Call<Request>,
+    Call { server, request, .. }: Call<Maintenance, Request>,
     may_forward: bool,
 ) -> Result<Reply<Overview>, Status> {
     ensure_started(&server).await?;
@@ -58,7 +58,7 @@ async fn change_on_leader(
     }
 }
 
-async fn change(server: &ServerState, request: &Request, term: u64) -> Result<Overview> {
+async fn change(server: &Maintenance, request: &Request, term: u64) -> Result<Overview> {
     ensure!(server.options.controllers, "the leader runs with --no-controllers, so nothing would carry out a reboot");
 
     loop {

@@ -1,7 +1,7 @@
 //! Finds the ports at which a machine should serve sites, and has other nodes connect to them.
 
-use crate::ServerState;
 use crate::messaging::probes::run_batch;
+use crate::state::features::Maintenance;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
 use skiff_health::probe::{Outcome, PROBES_MAX, Probe};
@@ -12,7 +12,7 @@ use skiff_view::{Key, View};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-pub async fn probe(server: &ServerState, name: &str) -> Result<Vec<SitePort>> {
+pub async fn probe(server: &Maintenance, name: &str) -> Result<Vec<SitePort>> {
     let view = server.view.read();
     let Some(node) = view.nodes.get(&Key::new("", name)).cloned() else { return Ok(Vec::new()) };
 

@@ -3,6 +3,7 @@
 use super::{act, observe};
 use crate::operations::stored::{self, Stored};
 use crate::state::Leader;
+use crate::state::features::Maintenance;
 use anyhow::Result;
 use jiff::Timestamp;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -16,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a step that has no effect to wait for.
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) async fn run(leader: Leader) -> TaskResult {
+pub(crate) async fn run(leader: Leader<Maintenance>) -> TaskResult {
     let server = &*leader.server;
     server.reboots.problem.send_replace(None);
 
@@ -41,7 +42,7 @@ pub(crate) async fn run(leader: Leader) -> TaskResult {
 }
 
 /// Returns the pause before the next round.
-async fn round(leader: &Leader, results: &mut BTreeMap<u64, Results>) -> Result<Option<Duration>> {
+async fn round(leader: &Leader<Maintenance>, results: &mut BTreeMap<u64, Results>) -> Result<Option<Duration>> {
     let server = &leader.server;
     let last_results = std::mem::take(results);
     let stored = Stored::read(server).await?;

@@ -4,6 +4,7 @@ use crate::messaging::response::{Reply, conflict};
 use crate::messaging::router::{Call, Router};
 use crate::messaging::{relay, tunnel};
 use crate::operations::stored::Stored;
+use crate::state::features::Maintenance;
 use crate::{ServerState, storage};
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -25,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const USER: &str = "system:skiff-upgrade";
 
-pub(super) fn routes(router: &mut Router) {
+pub(super) fn routes(router: &mut Router<Maintenance>) {
     router.json(&SERVERS, async |Call { server, .. }| {
         let servers = server.store.members().into_iter().map(|member| member.name).collect();
         Ok(ServerList { server: server.options.name.clone(), servers })

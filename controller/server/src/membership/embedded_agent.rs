@@ -1,7 +1,8 @@
 //! The server's embedded agent, run as a child process and restarted when it exits, and the role label of its Node.
 
+use crate::Options;
 use crate::membership::join;
-use crate::{Options, ServerState};
+use crate::state::features::EmbeddedAgent;
 use anyhow::Context as _;
 use jiff::SignedDuration;
 use nix::sys::signal::{Signal, kill};
@@ -27,7 +28,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts the agent, and fails when it exits.
-pub async fn run(server: Arc<ServerState>) -> TaskResult {
+pub async fn run(server: Arc<EmbeddedAgent>) -> TaskResult {
     let token = Token::generate(server.cluster_ca.ca().hash()?, Role::Agent);
     let has_joined = server.options.data_dir.join("agent/node.crt").exists();
 
@@ -50,7 +51,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 }
 
 /// Terminates the agent, once its task has been cancelled. Its pods keep running.
-pub async fn stop(server: &ServerState) {
+pub async fn stop(server: &EmbeddedAgent) {
     let Some(mut agent) = server.agent.lock().await.take() else { return };
     let Some(pid) = agent.id() else { return };
 
@@ -62,14 +63,14 @@ pub async fn stop(server: &ServerState) {
     }
 }
 
-async fn store_token(server: Arc<ServerState>, token: Token) -> TaskResult {
+async fn store_token(server: Arc<EmbeddedAgent>, token: Token) -> TaskResult {
     server.is_ready.subscribe().wait_for(|is_ready| *is_ready).await?;
     let stored = join::accept_token(&server.client()?, &token, Some(TOKEN_TTL)).await;
     stored.context("storing the join token of this machine's agent")
 }
 
 /// Keeps the control-plane role on this machine's Node, and the label that says whether it has backups of volumes.
-pub async fn keep_role(server: Arc<ServerState>) -> TaskResult {
+pub async fn keep_role(server: Arc<EmbeddedAgent>) -> TaskResult {
     loop {
         watch_role(&server.options, &server.client()?).await.context("labelling this machine's Node")?;
         tokio::time::sleep(RESTART_AFTER).await;

@@ -1,7 +1,6 @@
 //! The router of Skiff's own routes. It takes the matching, the right and the types from [`skiff_routes`].
 
 use super::response::{Reply, error_response};
-use crate::ServerState;
 use axum::body::{Body, to_bytes};
 use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
@@ -18,12 +17,12 @@ use skiff_routes::{ADMIN_PREFIX, Endpoint, Input, Parameters, Right, Route, Stre
 use std::sync::Arc;
 
 type Pending = BoxFuture<'static, Result<Response, Status>>;
-type Handler = Arc<dyn Fn(Call<Payload, Vec<String>>) -> Result<Pending, Status> + Send + Sync>;
+type Handler = Arc<dyn Fn(Undecoded) -> Result<Pending, Status> + Send + Sync>;
 type OnMalformed = fn(&skiff_json::Error) -> Status;
 
 /// An authorized and decoded request.
-pub struct Call<Q, P = ()> {
-    pub server: Arc<ServerState>,
+pub struct Call<Feature, Q, P = ()> {
+    pub server: Arc<Feature>,
     /// Those in the path.
     pub parameters: P,
     pub request: Q,
@@ -32,13 +31,20 @@ pub struct Call<Q, P = ()> {
     pub head: Parts,
 }
 
-impl<Q, P> Call<Q, P> {
+impl<Feature, Q, P> Call<Feature, Q, P> {
     pub fn user(&self) -> UserInfo {
         self.head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous)
     }
 }
 
-/// A request before it is decoded.
+/// A [`Call`] before it is decoded.
+struct Undecoded {
+    parameters: Vec<String>,
+    request: Payload,
+    may: PermissionCheck,
+    head: Parts,
+}
+
 enum Payload {
     Query,
     Json(bytes::Bytes, OnMalformed),
@@ -90,21 +96,18 @@ impl Entry {
     }
 }
 
-pub struct Router {
-    server: Arc<ServerState>,
+/// Collects the routes of one feature.
+pub struct Router<Feature> {
+    server: Arc<Feature>,
     entries: Vec<Entry>,
 }
 
-impl Router {
-    pub fn new(server: Arc<ServerState>) -> Router {
-        Router { server, entries: Vec::new() }
-    }
-
+impl<Feature: Send + Sync + 'static> Router<Feature> {
     /// Adds a route whose handler returns the response's value.
     pub fn json<Q, R, P, F>(
         &mut self,
         route: &'static Route<Q, R, P>,
-        handler: impl Fn(Call<Q, P>) -> F + Send + Sync + 'static,
+        handler: impl Fn(Call<Feature, Q, P>) -> F + Send + Sync + 'static,
     ) -> &mut Entry
     where
         Q: DeserializeOwned,
@@ -119,7 +122,7 @@ impl Router {
     pub fn reply<Q, R, P, F>(
         &mut self,
         route: &'static Route<Q, R, P>,
-        handler: impl Fn(Call<Q, P>) -> F + Send + Sync + 'static,
+        handler: impl Fn(Call<Feature, Q, P>) -> F + Send + Sync + 'static,
     ) where
         Q: DeserializeOwned,
         P: Parameters,
@@ -132,7 +135,7 @@ impl Router {
     pub fn upload<R, P, F>(
         &mut self,
         route: &'static Route<Stream, R, P>,
-        handler: impl Fn(Call<Body, P>) -> F + Send + Sync + 'static,
+        handler: impl Fn(Call<Feature, Body, P>) -> F + Send + Sync + 'static,
     ) where
         P: Parameters,
         F: Future<Output = Result<Reply<R>, Status>> + Send + 'static,
@@ -144,7 +147,7 @@ impl Router {
     pub fn opaque<Q, R, P, F>(
         &mut self,
         route: &'static Route<Q, R, P>,
-        handler: impl Fn(Call<Value, P>) -> F + Send + Sync + 'static,
+        handler: impl Fn(Call<Feature, Value, P>) -> F + Send + Sync + 'static,
     ) where
         P: Parameters,
         F: Future<Output = Result<Value, Status>> + Send + 'static,
@@ -156,21 +159,38 @@ impl Router {
         &mut self,
         endpoint: &'static Endpoint,
         decode: fn(Payload, &Parts) -> Result<Q, Status>,
-        handler: impl Fn(Call<Q, P>) -> F + Send + Sync + 'static,
+        handler: impl Fn(Call<Feature, Q, P>) -> F + Send + Sync + 'static,
         encode: fn(R) -> Response,
     ) -> &mut Entry
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
-        let handler: Handler = Arc::new(move |Call { server, parameters, request, may, head }| {
+        let server = self.server.clone();
+        let handler: Handler = Arc::new(move |Undecoded { parameters, request, may, head }| {
             let parameters = P::from_texts(&parameters).ok_or_else(Status::no_such_resource)?;
             let request = decode(request, &head)?;
-            Ok(Box::pin(handler(Call { server, parameters, request, may, head }).map_ok(encode)))
+            Ok(Box::pin(handler(Call { server: server.clone(), parameters, request, may, head }).map_ok(encode)))
         });
 
         let index = self.entries.len();
         self.entries.push(Entry { endpoint, handler, on_malformed: |error| Status::bad_request(error.to_string()) });
         &mut self.entries[index]
+    }
+}
+
+/// The routes of all features.
+#[derive(Default)]
+pub struct Routes {
+    entries: Vec<Entry>,
+}
+
+impl Routes {
+    pub fn add<Feature, T>(&mut self, feature: &Arc<Feature>, declare: impl FnOnce(&mut Router<Feature>) -> T) -> T {
+        let mut router = Router { server: feature.clone(), entries: Vec::new() };
+        let result = declare(&mut router);
+
+        self.entries.append(&mut router.entries);
+        result
     }
 
     /// Finds the route with this path, and prefers the one that accepts the method.
@@ -196,11 +216,10 @@ impl Router {
             _ => Err(unmatched(self.right(method, path))),
         };
 
-        let server = self.server.clone();
         Box::pin(async move {
             let (entry, parameters) = found?;
             let request = entry.read(body).await?;
-            (entry.handler)(Call { server, parameters, request, may, head })?.await
+            (entry.handler)(Undecoded { parameters, request, may, head })?.await
         })
     }
 
@@ -229,7 +248,7 @@ fn unmatched(right: Right) -> Status {
     }
 }
 
-impl ExtraService for Router {
+impl ExtraService for Routes {
     fn handles(&self, path: &str) -> bool {
         path.starts_with("/skiff/") && self.right("GET", path) != Right::NonResourceUrl
     }

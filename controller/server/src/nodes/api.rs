@@ -8,7 +8,8 @@ use crate::membership::{embedded_agent, join_check, members};
 use crate::messaging::events;
 use crate::nodes::instances::{Instance, NodeInstances};
 use crate::nodes::reports;
-use crate::{ServerState, health, images};
+use crate::state::features::Nodes;
+use crate::{health, images};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -38,7 +39,7 @@ const WRITES_MAX: usize = 64;
 
 #[derive(Clone)]
 pub struct NodeClients {
-    server: Arc<ServerState>,
+    server: Arc<Nodes>,
     api: ApiServer,
     rotation: ca::RotationHandler,
     pod_writes: Arc<Semaphore>,
@@ -66,7 +67,7 @@ fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
 }
 
 impl NodeClients {
-    pub fn new(server: Arc<ServerState>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
+    pub fn new(server: Arc<Nodes>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
         let [pod_writes, event_writes] = [WRITES_MAX; 2].map(|permits| Arc::new(Semaphore::new(permits)));
         let instances = Arc::new(NodeInstances::new(Instant::now()));
         NodeClients { server, api, rotation, pod_writes, event_writes, instances }
@@ -484,23 +485,23 @@ impl NodeApi for NodeClients {
         self.run(|clients| clients.do_token(node, request))
     }
     fn image(&self, request: pb::ImageRequest) -> ApiFuture<tokio::sync::mpsc::Receiver<pb::ImageChunk>> {
-        self.run(|clients| async move { images::send(&clients.server, request).await })
+        self.run(|clients| async move { images::send(&clients.server.images, request).await })
     }
     fn put_image(&self, chunks: tokio::sync::mpsc::Receiver<pb::ImageChunk>) -> ApiFuture<Vec<pb::ImageRecord>> {
-        self.run(|clients| async move { images::import(&clients.server, chunks).await })
+        self.run(|clients| async move { images::import(&clients.server.images, chunks).await })
     }
     fn images(&self, request: pb::ImageRequest) -> ApiFuture<Vec<pb::ImageRecord>> {
-        self.run(|clients| async move { images::list(&clients.server, request).await })
+        self.run(|clients| async move { images::list(&clients.server.images, request).await })
     }
     fn pull_image(
         &self,
         request: pb::PullRequest,
         progress: tokio::sync::watch::Sender<pb::PullProgress>,
     ) -> ApiFuture<pb::ImageRecord> {
-        self.run(|clients| async move { images::pull(&clients.server, request, progress).await })
+        self.run(|clients| async move { images::pull(&clients.server.images, request, progress).await })
     }
     fn remove_image(&self, reference: String) -> ApiFuture<pb::ImageRecord> {
-        self.run(|clients| async move { images::remove(&clients.server, &reference).await })
+        self.run(|clients| async move { images::remove(&clients.server.images, &reference).await })
     }
     fn members(&self) -> ApiFuture<pb::MemberList> {
         self.run(|clients| async move { Ok(members::list(&clients.server).await) })
@@ -509,7 +510,7 @@ impl NodeApi for NodeClients {
         members::progress(&self.server)
     }
     fn health(&self) -> skiff_health::observed::ServerHealth {
-        health::own::health(&self.server)
+        health::own::health(&self.server.health)
     }
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation> {
         self.run(|clients| async move { clients.rotation.handle(&step, &clients.server.cluster_ca).await })

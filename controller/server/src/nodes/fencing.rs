@@ -1,19 +1,19 @@
 //! Renews the fencing leases that nodes need to run at-most-once pods. Only the leader renews them, after confirming
 //! its leadership.
 
-use crate::ServerState;
+use crate::state::features::Nodes;
 use futures_util::future::BoxFuture;
 use skiff_failover::fencing::{is_lease_revoked, is_lease_withheld};
 use skiff_view::Key;
 use std::sync::Arc;
 
 /// Returns the renewal callback for the fleet ([`skiff_fleet::RenewLease`]).
-pub fn lease_renewer(server: &Arc<ServerState>) -> skiff_fleet::RenewLease {
+pub fn lease_renewer(server: &Arc<Nodes>) -> skiff_fleet::RenewLease {
     let server = server.clone();
     Arc::new(move |node| Box::pin(renew_lease(server.clone(), node)) as BoxFuture<_>)
 }
 
-async fn renew_lease(server: Arc<ServerState>, node: String) -> Option<u64> {
+async fn renew_lease(server: Arc<Nodes>, node: String) -> Option<u64> {
     let leadership = server.store.leadership();
     let leader_term = || Some(leadership.borrow()).filter(|state| state.is_leader()).map(|state| state.term);
     let term = leader_term()?;

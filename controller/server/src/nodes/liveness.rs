@@ -2,6 +2,7 @@
 
 use super::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
 use crate::state::Leader;
+use crate::state::features::Nodes;
 use jiff::Timestamp;
 use skiff_daemon::polling::round_after;
 use skiff_daemon::tasks::TaskResult;
@@ -19,7 +20,7 @@ const TICKS_PER_PROBE: u64 = 2;
 const CALM_INTERVAL: Duration = Duration::from_millis(250);
 const CALM_SILENCE_MAX: Duration = Duration::from_millis(280);
 
-pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> TaskResult {
+pub async fn detect_failures(Leader { server, leading, liveness }: Leader<Nodes>) -> TaskResult {
     let heartbeats = &server.heartbeats;
     let timeouts = NodeTimeouts {
         suspicion: server.options.node_suspicion_timeout,

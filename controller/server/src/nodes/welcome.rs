@@ -1,6 +1,7 @@
 //! Builds the `Welcome` message of cluster-wide settings for agents, and republishes it when servers or CAs change.
 
 use crate::ServerState;
+use crate::state::features::Nodes;
 use skiff_daemon::tasks::TaskResult;
 use skiff_fleet::Welcome;
 use std::sync::Arc;
@@ -22,14 +23,14 @@ fn current_welcome(server: &ServerState) -> Welcome {
 }
 
 /// Sends the message to the agents if it has changed.
-pub fn publish(server: &ServerState) {
+pub fn publish(server: &Nodes) {
     server.welcome.send_if_modified(|published| {
         let before = std::mem::replace(published, current_welcome(server));
         before != *published
     });
 }
 
-pub async fn publish_changes(server: Arc<ServerState>) -> TaskResult {
+pub async fn publish_changes(server: Arc<Nodes>) -> TaskResult {
     loop {
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         publish(&server);

@@ -6,6 +6,7 @@ use super::local::LocalCopy;
 use crate::config::flags::{REBOOT_WINDOW, SETTINGS, VIRTUAL_IP, Values};
 use crate::messaging::events;
 use crate::messaging::router::Router;
+use crate::state::features::SettingsSync;
 use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
 use skiff_api::status::Status;
@@ -42,7 +43,7 @@ async fn read(server: &ServerState) -> anyhow::Result<(Record, Revision)> {
     Ok((record, stored.mod_revision))
 }
 
-async fn synchronize(server: &ServerState) -> anyhow::Result<LocalCopy> {
+async fn synchronize(server: &SettingsSync) -> anyhow::Result<LocalCopy> {
     let flags = &server.options.settings.flags;
     let before = LocalCopy::read(&server.options.data_dir)?;
     let mut copy = before.clone().unwrap_or_default();
@@ -67,7 +68,7 @@ async fn synchronize(server: &ServerState) -> anyhow::Result<LocalCopy> {
     // Ranges that were adopted from an older server are not in the store until that server is upgraded.
     copy.record.extend(record);
     copy.given.clone_from(&flags.given);
-    virtual_ip::setting::apply(server, copy.virtual_ip())?;
+    virtual_ip::setting::apply(&server.credentials, copy.virtual_ip())?;
     let reboot_window = copy.record.get(REBOOT_WINDOW).map(|entry| entry.values.concat());
     server.reboots.window.send_replace(reboot_window.unwrap_or_default());
     if before.as_ref() != Some(&copy) {
@@ -134,7 +135,7 @@ async fn check_changes(
 }
 
 /// Synchronizes a starting server. Returns false if it must restart, because the settings changed while it was down.
-pub async fn confirm(server: &ServerState) -> anyhow::Result<bool> {
+pub async fn confirm(server: &SettingsSync) -> anyhow::Result<bool> {
     let settings = &server.options.settings;
     match synchronize(server).await {
         Ok(copy) => Ok(decide::agree(&copy.effective(&settings.flags), &settings.running, &settings.flags)),
@@ -148,7 +149,7 @@ pub async fn confirm(server: &ServerState) -> anyhow::Result<bool> {
 }
 
 /// Keeps the local copy current and reports differences, for the life of the process.
-pub async fn follow(server: Arc<ServerState>) -> TaskResult {
+pub async fn follow(server: Arc<SettingsSync>) -> TaskResult {
     let mut seen = None;
     loop {
         refresh(&server, &mut seen).await.context("synchronizing the cluster's settings")?;
@@ -156,7 +157,7 @@ pub async fn follow(server: Arc<ServerState>) -> TaskResult {
     }
 }
 
-async fn refresh(server: &ServerState, seen: &mut Option<Record>) -> anyhow::Result<()> {
+async fn refresh(server: &SettingsSync, seen: &mut Option<Record>) -> anyhow::Result<()> {
     let stored = Some(read(server).await?.0);
     if *seen == stored {
         return Ok(());
@@ -184,7 +185,7 @@ pub async fn offer(server: &ServerState) -> anyhow::Result<Values> {
     Ok(decide::cluster_values(&current(server).await?, &server.options.settings.flags))
 }
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<SettingsSync>) {
     router.json(&GET, async |call| report(&call.server).await);
 }
 

@@ -8,6 +8,7 @@ use crate::nodes::api::NodeClients;
 use crate::nodes::streams::AgentConnector;
 use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
+use crate::state::features::Features;
 use crate::{ServerState, acme, admin, backup, claims, health, images, storage};
 use skiff_apiserver::{
     ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, Service,
@@ -15,7 +16,7 @@ use skiff_apiserver::{
 };
 use skiff_daemon::supervise;
 use skiff_daemon::tasks::{self, Tasks};
-use skiff_fleet::{FleetService, Sessions};
+use skiff_fleet::{FleetService, Publisher, Sessions, UsageReports};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -23,13 +24,16 @@ use tokio_util::sync::CancellationToken;
 /// The issuer of service account tokens, as in-cluster clients expect it.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer> {
-    let server = tasks.context();
+pub(super) fn build(tasks: &Tasks<Arc<Features>>, publisher: &Publisher) -> anyhow::Result<ApiServer> {
+    let features = tasks.context();
+    let server = &features.server;
+    let usage = Arc::new(UsageReports::default());
     let mut config = api_config(server)?;
-    add_callbacks(&mut config, server);
+    add_callbacks(&mut config, features, usage.clone());
 
-    let mut router = admin::router(server);
-    let registry = images::registry(tasks, &mut router);
+    let mut router = admin::routes(features);
+    let registry =
+        router.add(&features.images, |router| images::registry(&tasks.with(features.images.clone()), router));
     let router = Arc::new(router);
     let extra_services = vec![registry, Service(router.clone())];
     config.skiff_paths = Some(SkiffPaths(Arc::new(move |verb, path| {
@@ -47,7 +51,7 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
     let nodes = Arc::new(AgentConnector::new(server.calls.clone()));
     let api = ApiServer::with_plugins(config, plugins, server.objects.clone(), nodes)?;
 
-    let fleet = fleet_service(server, &api);
+    let fleet = fleet_service(features, &api, publisher, usage);
     let grpc = grpc_auth::grpc_service(fleet, server.store.clone(), server.cluster_ca.trust().clone());
     Ok(api.with_grpc(cluster_id::wrap(grpc, server.store.clone())?))
 }
@@ -100,46 +104,53 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
 }
 
 /// Connects the API server to the state that this process holds in memory.
-fn add_callbacks(config: &mut ApiConfig, server: &Arc<ServerState>) {
+fn add_callbacks(config: &mut ApiConfig, features: &Arc<Features>, usage: Arc<UsageReports>) {
+    let server = &features.server;
     let state = server.clone();
     let check = Arc::new(move |der: &[u8]| cert_check::check(&state.view, &state.store, state.cluster_ca.trust(), der));
-    config.certificates = Some(CertificateCheck { check, revocations: server.revocations.subscribe() });
+    config.certificates = Some(CertificateCheck { check, revocations: features.credentials.revocations.subscribe() });
 
-    config.port_check = Some(claims::port_check(server));
+    config.port_check = Some(claims::port_check(&features.port_claims));
 
-    let usage = server.usage.clone();
     config.usage = Some(UsageSource(Arc::new(move || usage.now())));
 
     let heartbeats = server.heartbeats.clone();
     config.heartbeats = Some(HeartbeatSource(Arc::new(move |node| heartbeats.silence(node, Instant::now()))));
 
-    let state = server.clone();
-    config.extra_metrics = Some(ExtraMetrics(Arc::new(move || metrics(&state))));
+    let features = features.clone();
+    config.extra_metrics = Some(ExtraMetrics(Arc::new(move || metrics(&features))));
 }
 
-fn metrics(server: &ServerState) -> String {
+fn metrics(features: &Features) -> String {
     let families = [
-        server.heartbeats.metrics(Instant::now()),
+        features.server.heartbeats.metrics(Instant::now()),
         supervise::metrics(),
         tasks::metrics(&[]),
         skiff_manager::metrics(),
         placer::metrics(),
-        backup::metrics(server),
-        storage::metrics(server),
-        acme::metrics(server),
-        health::metrics(server),
+        backup::metrics(&features.backups),
+        storage::metrics(&features.storage),
+        acme::metrics(&features.acme),
+        health::metrics(&features.health),
     ];
     families.concat()
 }
 
-fn fleet_service(server: &Arc<ServerState>, api: &ApiServer) -> FleetService {
+fn fleet_service(
+    features: &Features,
+    api: &ApiServer,
+    publisher: &Publisher,
+    usage_reports: Arc<UsageReports>,
+) -> FleetService {
+    let server = &features.nodes;
+
     // An agent can connect before the task that publishes this has run.
     welcome::publish(server);
 
     let rotation = RotationHandler::of(server);
     let sessions = Sessions {
         view: server.view.clone(),
-        fleet_publisher: server.publisher.clone(),
+        fleet_publisher: publisher.clone(),
         welcome: server.welcome.subscribe(),
         api: Arc::new(NodeClients::new(server.clone(), api.clone(), rotation)),
     };
@@ -148,8 +159,8 @@ fn fleet_service(server: &Arc<ServerState>, api: &ApiServer) -> FleetService {
         sessions,
         beats: server.heartbeats.clone(),
         calls: server.calls.clone(),
-        usage_reports: server.usage.clone(),
-        traffic: server.traffic.clone(),
+        usage_reports,
+        traffic: features.timeline.traffic.clone(),
         renew_lease: fencing::lease_renewer(server),
     }
 }

@@ -5,6 +5,7 @@ use crate::credentials::ca::{self, ClusterCa};
 use crate::encryption::KeyManager;
 use crate::images::ServerImages;
 use crate::membership::{identity, join};
+use crate::state::features::Features;
 use crate::state::peer_pem;
 use crate::{Options, ServerFiles, ServerState};
 use anyhow::Context as _;
@@ -27,7 +28,7 @@ pub(super) async fn start(
     files: ServerFiles,
     peer_listener: TcpListener,
     ranges: ClusterCidrs,
-) -> anyhow::Result<ServerState> {
+) -> anyhow::Result<Features> {
     let peers = join::prepare(options, &files).await?;
     let cluster_ca = ClusterCa::load(&files, options.certificate_life).context("reading the cluster CA")?;
     let subject = subject(options, ranges.services[0]);
@@ -55,46 +56,32 @@ pub(super) async fn start(
     let objects = ObjectStore::new(store.clone(), encryption_at_rest(options, &keys)?);
     let (view, changes) = skiff_manager::follow(objects.clone(), options.disabled);
 
-    Ok(ServerState {
+    let images = ServerImages::open(&options.data_dir.join("server/images"), &options.registries)?;
+    let state = ServerState {
         options: options.clone(),
-        images: ServerImages::open(&options.data_dir.join("server/images"), &options.registries)?,
         own: ReloadableCert::new(certificate)?,
-        publisher: Publisher::new(object_loader(objects.clone())),
         heartbeats: Arc::new(Heartbeats::new(FailureDetector::default())),
-        traffic: Arc::new(Traffic::new(jiff::Timestamp::now().as_millisecond())),
-        storage: watch::Sender::default(),
-        certificate_expiries: watch::Sender::default(),
-        health_inputs: Default::default(),
-        health: watch::Sender::default(),
-        alert_claim: Default::default(),
-        alert_problems: watch::Sender::default(),
-        backups: watch::Sender::new(ServerStatus { server: options.name.clone(), ..Default::default() }),
         key_manager: keys,
         cluster_ca,
-        subject,
         files,
         store,
         ranges,
         objects,
         view,
         changes,
-        peer_tls,
         virtual_ip: Default::default(),
-        node_sockets: Arc::default(),
         dns: Default::default(),
-        reboots: Default::default(),
         is_ready: Default::default(),
         api: Default::default(),
         calls: Default::default(),
-        renewals: Default::default(),
-        usage: Default::default(),
-        welcome: Default::default(),
-        revocations: Default::default(),
-        agent: Default::default(),
-        elections: Default::default(),
-        recovery: Default::default(),
         exit: Default::default(),
-    })
+    };
+    Ok(Features::connect(state, images, subject, peer_tls))
+}
+
+/// Sends each node its desired state.
+pub(super) fn publisher(server: &ServerState) -> Publisher {
+    Publisher::new(object_loader(server.objects.clone()))
 }
 
 fn encryption_at_rest(options: &Options, keys: &KeyManager) -> anyhow::Result<EncryptionAtRest> {

@@ -11,8 +11,9 @@ use crate::backup::restored;
 use crate::config::ranges::ClusterCidrs;
 use crate::membership::{embedded_agent, identity, join, join_check};
 use crate::settings::local::LocalCopy;
+use crate::state::features::Features;
 use crate::state::write_admin_kubeconfig;
-use crate::{Options, ServerFiles, ServerState, settings, virtual_ip};
+use crate::{Options, ServerFiles, settings, virtual_ip};
 use anyhow::Context as _;
 use skiff_apiserver::ApiServer;
 use skiff_daemon::tasks::Tasks;
@@ -39,24 +40,29 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     let listener = listen(options.listen, "the API (is another server running there?)")?;
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
-    let server = Arc::new(member::start(&options, files, peer_listener, ranges).await?);
+    let features = Arc::new(member::start(&options, files, peer_listener, ranges).await?);
+    let server = features.server.clone();
     firewall::open(&server)?;
-    virtual_ip::setting::apply(&server, LocalCopy::read(&options.data_dir)?.and_then(|copy| copy.virtual_ip()))?;
+    virtual_ip::setting::apply(
+        &features.credentials,
+        LocalCopy::read(&options.data_dir)?.and_then(|copy| copy.virtual_ip()),
+    )?;
 
     // The tasks stop with the store. The listener stays open for longer, for the last responses.
-    let background = Tasks::until(server.store.stop_token(), server.clone());
+    let background = Tasks::until(server.store.stop_token(), features.clone());
     let stop_listening = CancellationToken::new();
-    tasks::spawn_at_start(&background);
-    let api = api::build(&background)?;
+    let publisher = member::publisher(&server);
+    tasks::spawn_at_start(&background, &publisher);
+    let api = api::build(&background, &publisher)?;
     let _listening = api::listen(&server, &api, listener, stop_listening.clone())?;
     write_admin_kubeconfig(&server)?;
-    tasks::spawn_leadership(&background, &api);
+    tasks::spawn_leadership(&background, &api, &publisher);
 
     // A server without a quorum never becomes ready, and must still stop and recover.
     let is_recovering = tokio::select! {
         stopped = wait_for_signal(&server.store) => stopped.map(|()| false)?,
         served = serve(&background, &api) => served.map(|()| false)?,
-        () = server.recovery.notified() => true,
+        () = features.backups.recovery.notified() => true,
     };
 
     virtual_ip::holder::hand_over(&server).await;
@@ -68,7 +74,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
 
     stop_listening.cancel();
-    embedded_agent::stop(&server).await;
+    embedded_agent::stop(&features.embedded_agent).await;
     identity::check_stopped(&options, &server.files, &server.store)
 }
 
@@ -77,8 +83,9 @@ fn listen(address: SocketAddr, purpose: &str) -> anyhow::Result<TcpListener> {
 }
 
 /// Waits for the API, then accepts joins and starts the tasks that use it. Returns when the server must restart.
-async fn serve(background: &Tasks<Arc<ServerState>>, api: &ApiServer) -> anyhow::Result<()> {
-    let server = background.context();
+async fn serve(background: &Tasks<Arc<Features>>, api: &ApiServer) -> anyhow::Result<()> {
+    let features = background.context();
+    let server = &features.server;
     let options = &server.options;
     api.ready().await;
     server.api.get_or_init(|| api.clone());
@@ -89,10 +96,10 @@ async fn serve(background: &Tasks<Arc<ServerState>>, api: &ApiServer) -> anyhow:
             tracing::error!("the token of --bootstrap-token cannot be used to join: {error:#}");
         }
     }
-    if let Err(error) = restored::finish(server).await {
+    if let Err(error) = restored::finish(&features.backups).await {
         tracing::error!("cannot complete the restore; restart this server to try again: {error:#}");
     }
-    if !settings::sync::confirm(server).await? {
+    if !settings::sync::confirm(&features.settings).await? {
         tracing::info!("restarting to apply the cluster's settings");
         skiff_daemon::process::request_restart();
         return Ok(());

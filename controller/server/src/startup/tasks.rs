@@ -6,6 +6,7 @@ use crate::membership::{embedded_agent, join, promotion};
 use crate::messaging::tunnel;
 use crate::nodes::{liveness, welcome};
 use crate::state::Leader;
+use crate::state::features::Features;
 use crate::{
     ServerState, acme, alerts, backup, dns, encryption, health, history, images, maintenance, manifests, rollouts,
     scheduling, settings, storage, timeline, virtual_ip, volumes,
@@ -13,30 +14,32 @@ use crate::{
 use skiff_apiserver::ApiServer;
 use skiff_daemon::clock::when_trusted;
 use skiff_daemon::tasks::{TaskResult, Tasks};
+use skiff_fleet::Publisher;
 use skiff_manager::{Candidate, LeaderContext, leadership};
 use skiff_reconcile::{Liveness, Settings};
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The tasks that need neither a quorum nor the API.
-pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
-    let options = &tasks.context().options;
+pub(super) fn spawn_at_start(all: &Tasks<Arc<Features>>, publisher: &Publisher) {
+    let features = all.context();
+    let options = &features.server.options;
 
+    let tasks = all.with(features.server.clone());
     tasks.with(boot_clock::check(&options.data_dir)).spawn("clock", boot_clock::run);
     tasks.spawn("quorum", |server| join::report_missing_quorum(server.store.clone(), server.options.data_dir.clone()));
-    tasks.spawn("elections", |server| server.elections.clone().run(server.store.clone()));
-
-    tasks.spawn("alerts", alerts::run);
-
     tasks.spawn("encryption-keys", encryption::run);
+    tasks.spawn("virtual-ip", virtual_ip::holder::run);
+    tasks.spawn("virtual-ip-peers", virtual_ip::peers::run);
+    let publisher = publisher.clone();
+    tasks.spawn("fleet", move |server| publish_node_state(server, publisher.clone()));
+
+    let tasks = all.with(features.credentials.clone());
     tasks.spawn("certificate", renew::run);
     tasks.spawn("ca", ca::follow);
     tasks.spawn("revocations", revoked::watch_revocations);
 
-    tasks.spawn("virtual-ip", virtual_ip::holder::run);
-    tasks.spawn("virtual-ip-peers", virtual_ip::peers::run);
-    tasks.spawn("dns-provider", dns::stored::follow);
-
+    let tasks = all.with(features.health.clone());
     tasks.spawn("health", health::run);
     tasks.spawn("health-disk", health::own::monitor_disk);
     tasks.spawn("health-process", health::own::monitor_process);
@@ -44,80 +47,98 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("health-probes", health::probes::run);
     tasks.spawn("health-credentials", health::credentials::run);
     tasks.spawn("health-prospects", health::prospects::run);
-    tasks.spawn("problem-history", history::problems::record);
 
-    tasks.spawn("fleet", publish_node_state);
-    tasks.spawn("welcome", welcome::publish_changes);
+    let timeline = all.with(features.timeline.clone());
+    timeline.spawn("elections", |server| server.elections.clone().run(server.store.clone()));
+    all.with(features.alerts.clone()).spawn("alerts", alerts::run);
+    all.with(features.dns.clone()).spawn("dns-provider", dns::stored::follow);
+    all.with(features.history.clone()).spawn("problem-history", history::problems::record);
+    all.with(features.nodes.clone()).spawn("welcome", welcome::publish_changes);
     if options.agent_flags.is_some() {
-        tasks.spawn("agent", embedded_agent::run);
+        all.with(features.embedded_agent.clone()).spawn("agent", embedded_agent::run);
     }
 }
 
 /// The tasks that use the API.
-pub(super) fn spawn_when_ready(tasks: &Tasks<Arc<ServerState>>) {
+pub(super) fn spawn_when_ready(all: &Tasks<Arc<Features>>) {
+    let features = all.context();
+    let options = &features.server.options;
+
+    let tasks = all.with(features.server.clone());
     tasks.spawn("promotion", promotion::run);
-    tasks.spawn("settings", settings::sync::follow);
     tasks.spawn("encryption-purge", encryption::purge::run);
+    tasks.spawn("manifests", manifests::run);
+
+    let tasks = all.with(features.credentials.clone());
     tasks.spawn("admin-kubeconfig", renew::list_servers_in_kubeconfig);
     tasks.spawn("token-keys", token_keys::run);
-    tasks.spawn("images", images::replicate);
-    tasks.spawn("manifests", manifests::run);
+
+    let tasks = all.with(features.backups.clone());
     tasks.spawn("backups", |server| when_trusted(backup::run(server)));
     tasks.spawn("backup-status", backup::publish_status);
-    if tasks.context().options.https.is_some() {
-        tasks.spawn("https", acme::flags::apply);
+
+    all.with(features.settings.clone()).spawn("settings", settings::sync::follow);
+    all.with(features.images.clone()).spawn("images", images::replicate);
+    if options.https.is_some() {
+        all.with(features.acme.clone()).spawn("https", acme::flags::apply);
     }
-    if tasks.context().options.agent_flags.is_some() {
-        tasks.spawn("node-role", embedded_agent::keep_role);
+    if options.agent_flags.is_some() {
+        all.with(features.embedded_agent.clone()).spawn("node-role", embedded_agent::keep_role);
     }
 }
 
 /// The tasks of each term in which this server is the leader, besides the controllers.
-fn spawn_as_leader(tasks: &Tasks<Leader>) {
-    tasks.spawn("failure-detector", liveness::detect_failures);
-    tasks.spawn("cut-off-nodes", health::cut_off::run);
+fn spawn_as_leader(tasks: &Tasks<Leader>, features: &Features) {
+    let leader = tasks.context();
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
-    tasks.spawn("timeline", timeline::run);
     tasks.spawn("rollouts", |leader| rollouts::run(leader.leading));
-    tasks.spawn("folders", backup::track_folders);
     tasks.spawn("volume-moves", volumes::run);
     tasks.spawn("kept-files", volumes::carry_files);
-    // It runs all maintenance. Its name is a label of metrics.
-    tasks.spawn("reboots", maintenance::run);
-    tasks.spawn("storage", storage::run);
-    tasks.spawn("storage-drain-guards", storage::guard_drains);
-    tasks.spawn("storage-failover", storage::fail_over);
-    tasks.spawn("storage-faults", storage::watch_machines);
-    tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
-    tasks.spawn("dns-records", dns::task::run);
-    tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
     tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));
+
+    let of_storage = tasks.with(leader.of(&features.storage));
+    of_storage.spawn("storage", storage::run);
+    of_storage.spawn("storage-drain-guards", storage::guard_drains);
+    of_storage.spawn("storage-failover", storage::fail_over);
+    of_storage.spawn("storage-faults", storage::watch_machines);
+
+    tasks.with(leader.of(&features.nodes)).spawn("failure-detector", liveness::detect_failures);
+    tasks.with(leader.of(&features.health)).spawn("cut-off-nodes", health::cut_off::run);
+    tasks.with(leader.of(&features.timeline)).spawn("timeline", timeline::run);
+    tasks.with(leader.of(&features.backups)).spawn("folders", backup::track_folders);
+    // It runs all maintenance. Its name is a label of metrics.
+    tasks.with(leader.of(&features.maintenance)).spawn("reboots", maintenance::run);
+    tasks.with(leader.of(&features.credentials)).spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
+    tasks.with(leader.of(&features.dns)).spawn("dns-records", dns::task::run);
+    tasks.with(leader.of(&features.acme)).spawn("acme", |leader| when_trusted(acme::run(leader)));
 }
 
 /// Starts the task that starts and stops the leader's tasks.
-pub(super) fn spawn_leadership(tasks: &Tasks<Arc<ServerState>>, api: &ApiServer) {
-    if tasks.context().options.controllers {
+pub(super) fn spawn_leadership(tasks: &Tasks<Arc<Features>>, api: &ApiServer, publisher: &Publisher) {
+    if tasks.context().server.options.controllers {
         let api = api.clone();
-        tasks.spawn("leadership", move |server| lead(server, api.clone()));
+        let publisher = publisher.clone();
+        tasks.spawn("leadership", move |features| lead(features, api.clone(), publisher.clone()));
     }
 }
 
-async fn lead(server: Arc<ServerState>, api: ApiServer) -> TaskResult {
+async fn lead(features: Arc<Features>, api: ApiServer, publisher: Publisher) -> TaskResult {
+    let server = &features.server;
     let candidate = Candidate {
         name: server.options.name.clone(),
         api,
         view: server.view.clone(),
         changes: server.changes.clone(),
-        reached: Arc::new(server.publisher.reached(server.view.clone(), server.heartbeats.clone())),
-        settings: controller_settings(&server),
+        reached: Arc::new(publisher.reached(server.view.clone(), server.heartbeats.clone())),
+        settings: controller_settings(server),
         bundles: server.cluster_ca.bundles(),
         virtual_ip: server.virtual_ip.address.subscribe(),
     };
 
     leadership::run(candidate, |tasks, liveness| {
         let leading = tasks.context().clone();
-        server.renewals.lead(leading.term, leading.from_revision);
-        spawn_as_leader(&tasks.with(Leader { server: server.clone(), leading, liveness }));
+        features.nodes.renewals.lead(leading.term, leading.from_revision);
+        spawn_as_leader(&tasks.with(Leader { server: server.clone(), leading, liveness }), &features);
     })
     .await
 }
@@ -134,8 +155,8 @@ fn controller_settings(server: &ServerState) -> Settings {
     }
 }
 
-async fn publish_node_state(server: Arc<ServerState>) -> TaskResult {
-    server.publisher.clone().run(server.view.clone(), server.changes.subscribe(), server.heartbeats.clone()).await;
+async fn publish_node_state(server: Arc<ServerState>, publisher: Publisher) -> TaskResult {
+    publisher.run(server.view.clone(), server.changes.subscribe(), server.heartbeats.clone()).await;
     anyhow::bail!("the view has stopped")
 }
 

@@ -3,6 +3,7 @@
 pub mod ca_rotation;
 pub mod dns;
 pub mod elections;
+pub mod features;
 pub mod health_inputs;
 pub mod images;
 pub mod issuer;
@@ -14,18 +15,15 @@ pub mod virtual_ip;
 use crate::config::files::ServerFiles;
 use crate::config::options::Options;
 use crate::config::ranges::ClusterCidrs;
-use images::ServerImages;
 use issuer::ClusterCa;
 use keyring::KeyManager;
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Client, ObjectStore, UserInfo};
-use skiff_fleet::{Calls, Heartbeats, Publisher, Renewals, UsageReports, Welcome};
+use skiff_fleet::{Calls, Heartbeats};
 use skiff_identity::Subject;
 use skiff_manager::{LeaderContext, LivenessSender};
-use skiff_reconcile::ports::requests::Sockets;
-use skiff_store::{PeerPem, PeerTls, Store};
-use skiff_view::{Changes, Key, SharedView};
-use std::collections::BTreeMap;
+use skiff_store::{PeerPem, Store};
+use skiff_view::{Changes, SharedView};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,73 +32,54 @@ use tokio::sync::{broadcast, watch};
 /// How long an administrator's request waits for the last steps of the server's start.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// State shared by the components of a server.
+/// What most features of a server need. The rest is in [`features`].
 pub(crate) struct ServerState {
     pub options: Options,
-    pub cluster_ca: ClusterCa,
     pub files: ServerFiles,
-    pub store: Store,
     pub ranges: ClusterCidrs,
-    pub images: ServerImages,
+    pub virtual_ip: virtual_ip::VirtualIp,
+    pub dns: dns::Dns,
+
+    pub store: Store,
     /// The keys for encryption at rest; `objects` is the store accessed through them.
     pub key_manager: KeyManager,
     pub objects: ObjectStore,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
-    /// The names and addresses in this server's certificate, besides the virtual IP and the API's DNS name.
-    pub subject: Subject,
-    pub virtual_ip: virtual_ip::VirtualIp,
-    pub dns: dns::Dns,
-    /// Incremented when client certificates may have become invalid.
-    pub revocations: watch::Sender<u64>,
-    /// This server's certificate, used as a client of other servers.
-    pub own: skiff_identity::ReloadableCert,
-    /// The TLS configuration for store peers.
-    pub peer_tls: PeerTls,
-    /// Whether the start is complete. Earlier, a valid join token may not have been stored.
-    pub is_ready: watch::Sender<bool>,
-    /// Sends each node its desired state, and `welcome` the cluster's settings.
-    pub publisher: Publisher,
-    pub welcome: watch::Sender<Welcome>,
-    pub heartbeats: Arc<Heartbeats>,
-    /// The nodes' fencing leases.
-    pub renewals: Arc<Renewals>,
-    pub usage: Arc<UsageReports>,
-    /// The process of the embedded agent.
-    pub agent: tokio::sync::Mutex<Option<tokio::process::Child>>,
-    /// Opens streams to the agents that are connected to this server.
-    pub calls: Arc<Calls>,
-    /// The nodes' listening sockets, and when their last listing began.
-    pub node_sockets: Arc<tokio::sync::Mutex<Option<(std::time::Instant, Sockets)>>>,
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
-    pub backups: watch::Sender<skiff_routes::backup::ServerStatus>,
-    /// This server's list of problems. `None` until the first evaluation.
-    pub health: watch::Sender<Option<Arc<skiff_health::Report>>>,
-    pub health_inputs: health_inputs::Inputs,
-    /// The receivers that alerts do not reach, for that list.
-    pub alert_problems: watch::Sender<Vec<skiff_health::Problem>>,
-    /// Whether this server could send alerts, for the others.
-    pub alert_claim: watch::Sender<skiff_routes::alerts::Claim>,
-    /// The state of replicated storage, while this server leads.
-    pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
-    /// When the certificate in each ACME Secret expires, while this server leads.
-    pub certificate_expiries: watch::Sender<BTreeMap<Key, jiff::Timestamp>>,
-    pub traffic: Arc<skiff_fleet::traffic::Traffic>,
-    pub elections: elections::Elections,
-    pub reboots: reboots::Reboots,
-    /// Notified when `skiff recover` asks this server to continue alone.
-    pub recovery: tokio::sync::Notify,
+
+    pub cluster_ca: ClusterCa,
+    /// This server's certificate, used as a client of other servers.
+    pub own: skiff_identity::ReloadableCert,
+    pub heartbeats: Arc<Heartbeats>,
+    /// Opens streams to the agents that are connected to this server.
+    pub calls: Arc<Calls>,
+
+    /// Whether the start is complete. Earlier, a valid join token may not have been stored.
+    pub is_ready: watch::Sender<bool>,
     /// The server does not exit while a read guard is held.
     pub exit: Arc<tokio::sync::RwLock<()>>,
 }
 
-/// The context of the tasks that run during one term as the leader.
-#[derive(Clone)]
-pub(crate) struct Leader {
-    pub server: Arc<ServerState>,
+/// The context of a feature's tasks that run during one term as the leader.
+pub(crate) struct Leader<Feature = ServerState> {
+    pub server: Arc<Feature>,
     pub leading: LeaderContext,
     pub liveness: LivenessSender,
+}
+
+impl<Feature> Leader<Feature> {
+    /// The same term, for another feature.
+    pub(crate) fn of<Other>(&self, feature: &Arc<Other>) -> Leader<Other> {
+        Leader { server: feature.clone(), leading: self.leading.clone(), liveness: self.liveness.clone() }
+    }
+}
+
+impl<Feature> Clone for Leader<Feature> {
+    fn clone(&self) -> Self {
+        self.of(&self.server)
+    }
 }
 
 impl ServerState {

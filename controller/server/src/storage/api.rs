@@ -5,6 +5,7 @@ use crate::ServerState;
 use crate::messaging::response::conflict;
 use crate::messaging::router::Router;
 use crate::operations::claims;
+use crate::state::features::ReplicatedStorage;
 use crate::volumes::check_servers;
 use anyhow::{Result, anyhow, bail, ensure};
 use futures_util::future::try_join_all;
@@ -20,7 +21,7 @@ use skiff_view::claims::claim_of;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ReplicatedStorage>) {
     router.json(&STATUS, async |call| current_status(&call.server).await.map_err(conflict));
     router.json(&CHANGE, async |call| {
         Box::pin(change(&call.server, &call.user().name, call.request)).await.map_err(conflict)
@@ -40,7 +41,7 @@ pub(crate) async fn current_status(server: &ServerState) -> Result<Status> {
     })
 }
 
-async fn change(server: &Arc<ServerState>, user: &str, request: Request) -> Result<Vec<String>> {
+async fn change(server: &Arc<ReplicatedStorage>, user: &str, request: Request) -> Result<Vec<String>> {
     let client = server.client()?;
     let (current, version) = stored::load(&client).await?.unzip();
 

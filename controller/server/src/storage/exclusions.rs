@@ -2,6 +2,7 @@
 
 use super::stored;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::{Context as _, Result};
 use skiff_apiserver::{Client, PatchType};
 use skiff_failover::fencing::annotation;
@@ -38,7 +39,12 @@ pub async fn store(client: &Client, view: &View, exclusion: Option<&Exclusion>) 
 }
 
 /// Logs a decision, and records it as an event of the Node. `before` is the exclusion until then.
-pub async fn announce(leader: &Leader, client: &Client, decision: &Decision, before: Option<&Exclusion>) {
+pub async fn announce(
+    leader: &Leader<ReplicatedStorage>,
+    client: &Client,
+    decision: &Decision,
+    before: Option<&Exclusion>,
+) {
     let (node, is_warning, reason, message) = match (decision, before) {
         (Decision::Exclude(exclusion), _) => (&exclusion.node, true, "StorageExcluded", exclusion.summary()),
         (Decision::Readmit(cause), Some(Exclusion { node, .. })) => {

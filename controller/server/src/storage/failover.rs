@@ -2,6 +2,7 @@
 
 use super::{machines, stored};
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::{Result, ensure};
 use skiff_apiserver::{Client, PatchType, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
@@ -22,7 +23,7 @@ const MARK_DOWN_WITHIN: Duration = Duration::from_secs(15);
 /// A refusal that lasts this long is reported in an event.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     leader.leading.wait_for_view().await?;
     let mut liveness = leader.leading.liveness.clone();
     let mut silent = BTreeMap::new();
@@ -46,13 +47,13 @@ pub async fn run(leader: Leader) -> TaskResult {
 
 #[derive(Clone)]
 struct SilentNode {
-    leader: Leader,
+    leader: Leader<ReplicatedStorage>,
     client: Client,
     name: String,
 }
 
 impl SilentNode {
-    fn new(leader: &Leader, name: &str) -> SilentNode {
+    fn new(leader: &Leader<ReplicatedStorage>, name: &str) -> SilentNode {
         let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
         SilentNode { leader: leader.clone(), client: client.fenced(leader.leading.term), name: name.into() }
     }

@@ -5,6 +5,7 @@ use super::enforcement::{keep_clients_away, keep_osd_down};
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use crate::volumes::node::OlderRelease;
 use anyhow::{Context as _, Result};
 use futures_util::future::join_all;
@@ -30,7 +31,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const REPLICATION_TIME: Duration = Duration::from_millis(300);
 const CALL_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS + 700);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     leader.leading.wait_for_view().await?;
     let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
     let client = client.fenced(leader.leading.term);

@@ -6,6 +6,7 @@
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::{Context as _, Result};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, Select, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
@@ -34,7 +35,7 @@ const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(15);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     let server = &leader.server;
     let client =
         leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
@@ -69,7 +70,7 @@ async fn wait_for_input(server: &ServerState, changes: &mut Receiver<Changes>) {
 }
 
 /// Returns the pause before the next round. The garbage collector deletes the guards with the CSIDriver.
-async fn round(server: &ServerState, client: &Client, is_unhealthy: bool) -> Result<Duration> {
+async fn round(server: &ReplicatedStorage, client: &Client, is_unhealthy: bool) -> Result<Duration> {
     if server.view.read().storage_machines().is_empty() {
         return Ok(IDLE_INTERVAL);
     }

@@ -3,6 +3,7 @@
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::Result;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::metrics::single;
@@ -20,7 +21,7 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     let server = &leader.server;
     let client =
         leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
@@ -56,7 +57,7 @@ struct Inputs {
 }
 
 /// `None` if storage is not enabled.
-fn inputs(leader: &Leader) -> Option<Inputs> {
+fn inputs(leader: &Leader<ReplicatedStorage>) -> Option<Inputs> {
     let view = leader.server.view.read();
     let spec_version = stored::version(&view)?;
     let liveness = leader.leading.liveness.borrow();
@@ -88,7 +89,7 @@ impl Peering {
 }
 
 /// Takes one step, and returns the pause before the next.
-async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> Result<Duration> {
+async fn round(server: &ReplicatedStorage, client: &Client, peering: &mut Peering) -> Result<Duration> {
     let Some((spec, version)) = stored::load(client).await? else { return Ok(BUSY_INTERVAL) };
     stored::sync_driver(client, &server.view.read(), &spec).await?;
 
@@ -120,7 +121,7 @@ async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> 
     Ok(BUSY_INTERVAL)
 }
 
-pub fn metrics(server: &ServerState) -> String {
+pub fn metrics(server: &ReplicatedStorage) -> String {
     let is_leader = server.store.leadership().borrow().is_leader();
     let status = server.storage.borrow().clone();
     let Some(status) =

@@ -2,9 +2,9 @@
 
 use super::servers::ServerProbe;
 use super::stored::{self, now_ms};
-use crate::ServerState;
 use crate::messaging::response::Reply;
 use crate::messaging::router::{Call, Router};
+use crate::state::features::Timeline;
 use axum::body::Body;
 use futures_util::stream::{self, StreamExt as _};
 use skiff_api::status::Status;
@@ -23,7 +23,7 @@ const RATES_PERIOD: Duration = Duration::from_millis(250);
 /// A watch then ends. The next one authenticates again, and omits the incidents that were removed.
 const WATCH_TIME: Duration = Duration::from_secs(60);
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Timeline>) {
     router.reply(&REPORT, timeline);
 
     let probe = Arc::new(ServerProbe::default());
@@ -40,7 +40,7 @@ fn list_permission(group: &str, resource: &str, namespace: &str) -> Permission {
     Permission { verb: "list".into(), group, resource, namespace, ..Permission::default() }
 }
 
-async fn timeline(call: Call<Filter>) -> Result<Reply<Report>, Status> {
+async fn timeline(call: Call<Timeline, Filter>) -> Result<Reply<Report>, Status> {
     let Call { server, request: filter, may: permission_check, .. } = call;
     let mut reader = ReportReader { server, filter, permission_check, has_unstored_rates: false };
     if !reader.filter.watch {
@@ -61,7 +61,7 @@ async fn timeline(call: Call<Filter>) -> Result<Reply<Report>, Status> {
 
 /// Reads one request's reports. Each has the incidents that changed since the one before.
 struct ReportReader {
-    server: Arc<ServerState>,
+    server: Arc<Timeline>,
     filter: Filter,
     permission_check: PermissionCheck,
     has_unstored_rates: bool,

@@ -3,6 +3,7 @@
 use super::stored::{self, now_ms};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::Timeline;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -29,7 +30,7 @@ struct Outbox {
 }
 
 /// Records the history until the term ends.
-pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+pub async fn run(Leader { server, leading, .. }: Leader<Timeline>) -> TaskResult {
     let outbox = Outbox::default();
     tokio::select! {
         result = record(&leading, &server, &outbox) => result,
@@ -48,7 +49,7 @@ fn with_observation<T>(
     work(&Observation { now_ms: now_ms(), view: &view, liveness: &liveness, silence_ms: &silence_ms })
 }
 
-async fn record(leading: &LeaderContext, server: &ServerState, outbox: &Outbox) -> TaskResult {
+async fn record(leading: &LeaderContext, server: &Timeline, outbox: &Outbox) -> TaskResult {
     let heartbeats = &server.heartbeats;
     leading.wait_for_view().await?;
 

@@ -1,6 +1,7 @@
 //! The incidents in the store, one key each, and the Ingress counts in this server's memory.
 
 use crate::ServerState;
+use crate::state::features::Timeline;
 use skiff_fleet::traffic::BUCKET_MS;
 use skiff_routes::timeline::Incident;
 use skiff_store::{Error, KeyRange, Op, RangeRequest, Txn, WatchError, WatchRequest, Watcher};
@@ -39,7 +40,7 @@ pub async fn write(server: &ServerState, term: u64, writes: &[Write]) -> Result<
     server.store.txn(txn).await.map(drop)
 }
 
-pub fn with_traffic<T>(server: &ServerState, work: impl FnOnce(&TrafficSource<'_>) -> T) -> T {
+pub fn with_traffic<T>(server: &Timeline, work: impl FnOnce(&TrafficSource<'_>) -> T) -> T {
     let sum = |from_ms, to_ms| server.traffic.sum(from_ms, to_ms);
     work(&TrafficSource { since_ms: server.traffic.since_ms(now_ms()), bucket_ms: BUCKET_MS, sum: &sum })
 }

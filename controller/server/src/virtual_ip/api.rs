@@ -2,13 +2,15 @@
 
 use crate::ServerState;
 use crate::messaging::router::{Call, Router};
+use crate::state::features::VirtualIpApi;
+use crate::state::health_inputs::Inputs;
 use skiff_health_controller::network;
 use skiff_routes::addresses::{ClusterAddresses, Reach, VirtualIpStatus};
 use std::net::{IpAddr, SocketAddr};
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<VirtualIpApi>) {
     router.json(&skiff_routes::addresses::GET, async |Call { server, .. }| {
-        let virtual_ip = server.virtual_ip.get().map(|ip| status(&server, ip));
+        let virtual_ip = server.virtual_ip.get().map(|ip| status(&server, &server.health_inputs, ip));
         if virtual_ip.as_ref().is_some_and(|status| status.reach == Reach::Pending) {
             server.health_inputs.refresh.notify_one();
         }
@@ -16,7 +18,7 @@ pub(crate) fn routes(router: &mut Router) {
     });
 }
 
-pub fn status(server: &ServerState, ip: IpAddr) -> VirtualIpStatus {
+pub fn status(server: &ServerState, inputs: &Inputs, ip: IpAddr) -> VirtualIpStatus {
     let mut claims = server.virtual_ip.others(ip);
     claims.insert(server.store.id(), server.virtual_ip.own.borrow().clone());
     let mut members = server.store.members();
@@ -37,6 +39,6 @@ pub fn status(server: &ServerState, ip: IpAddr) -> VirtualIpStatus {
         }
     }
 
-    status.reach = network::reach(ip, &status.holders, &server.health_inputs.probes.borrow());
+    status.reach = network::reach(ip, &status.holders, &inputs.probes.borrow());
     status
 }

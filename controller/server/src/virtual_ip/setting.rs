@@ -2,6 +2,7 @@
 
 use crate::config::options::nat_objection;
 use crate::credentials::renew;
+use crate::state::features::Credentials;
 use crate::{Options, ServerState};
 use anyhow::{Context as _, bail, ensure};
 use skiff_store::Member;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 /// Makes `address` the virtual IP. The certificate names it before this server can take it.
-pub fn apply(server: &ServerState, address: Option<IpAddr>) -> anyhow::Result<()> {
+pub fn apply(server: &Credentials, address: Option<IpAddr>) -> anyhow::Result<()> {
     let _guard = server.cluster_ca.lock();
     if server.virtual_ip.get() != address {
         renew::with_virtual_ip(server, address).context("adding the virtual IP to this server's certificate")?;

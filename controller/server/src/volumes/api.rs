@@ -26,7 +26,7 @@ use std::time::Duration;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router
         .json(&volumes::MOVE, async |call| {
             start(&call.server, &call.request, &call.user().name).await.map_err(conflict)
@@ -56,16 +56,19 @@ fn malformed(error: &skiff_json::Error) -> Status {
     }
 }
 
-async fn call_node(call: Call<Value, String>, endpoint: &Endpoint) -> Result<Value, Status> {
+async fn call_node(call: Call<ServerState, Value, String>, endpoint: &Endpoint) -> Result<Value, Status> {
     node::call_opaque(&call.server, &call.parameters, endpoint, &call.request).await.map_err(conflict)
 }
 
-async fn call_storage(Call { server, request, .. }: Call<Value>, endpoint: &Endpoint) -> Result<Value, Status> {
+async fn call_storage(
+    Call { server, request, .. }: Call<ServerState, Value>,
+    endpoint: &Endpoint,
+) -> Result<Value, Status> {
     let machine = node::storage_machine(&server, &server.view.read(), "").map_err(conflict)?;
     node::call_opaque(&server, &machine, endpoint, &request).await.map_err(conflict)
 }
 
-async fn upload(call: Call<Body, (String, String)>) -> Result<Reply<Empty>, Status> {
+async fn upload(call: Call<ServerState, Body, (String, String)>) -> Result<Reply<Empty>, Status> {
     let user = call.user().name;
     let Call { server, parameters: (node, copy), request: body, .. } = call;
     let route = of_agent::UPLOAD.at(copy);

@@ -16,6 +16,7 @@ pub use rotation::RotationHandler;
 use crate::ServerState;
 use crate::credentials::renew;
 use crate::state::ca_rotation::Rotation;
+use crate::state::features::Credentials;
 pub use crate::state::issuer::{ClusterCa, STEP};
 use crate::state::issuer::{REPORTS, is_issuer, state_after_step};
 use crate::state::{peer_pem, write_admin_kubeconfig};
@@ -36,7 +37,7 @@ async fn read(store: &ObjectStore, key: &str) -> anyhow::Result<Option<bytes::By
 }
 
 /// Applies the cluster's current rotation step, for the life of the process.
-pub async fn follow(server: Arc<ServerState>) -> TaskResult {
+pub async fn follow(server: Arc<Credentials>) -> TaskResult {
     let mut synced = None;
     loop {
         let inputs = Some(Inputs::read(&server).await?);
@@ -73,14 +74,14 @@ fn report_key(server: &ServerState) -> String {
     format!("{REPORTS}{:x}", server.store.id())
 }
 
-async fn sync_once(server: &ServerState) -> anyhow::Result<()> {
+async fn sync_once(server: &Credentials) -> anyhow::Result<()> {
     let step = read(&server.objects, STEP).await?.map(|json| skiff_json::from_slice::<Rotation>(&json)).transpose()?;
     ensure_step(server, step.as_ref())?;
     report(server).await
 }
 
 /// Applies the step if needed, and reissues this server's certificate if its issuer has changed.
-fn ensure_step(server: &ServerState, step: Option<&Rotation>) -> anyhow::Result<()> {
+fn ensure_step(server: &Credentials, step: Option<&Rotation>) -> anyhow::Result<()> {
     let cluster_ca = &server.cluster_ca;
     let _guard = cluster_ca.lock();
 
@@ -113,7 +114,7 @@ async fn report(server: &ServerState) -> anyhow::Result<()> {
 
 impl ClusterCa {
     /// Applies a rotation step: the files first, then the trust bundle, then the issuing key.
-    fn apply_step(&self, server: &ServerState, rotation: &Rotation) -> anyhow::Result<()> {
+    fn apply_step(&self, server: &Credentials, rotation: &Rotation) -> anyhow::Result<()> {
         let (pair, ca) = state_after_step(rotation, server.files.ca()?.key)?;
         let bundle = pair.certificate.clone();
         let ca = ca.with_leaf_life(self.leaf_life);

@@ -11,6 +11,7 @@ mod plan;
 
 use crate::ServerState;
 use crate::messaging::router::Router;
+use crate::state::features::Credentials;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use plan::KeyPlan;
@@ -76,7 +77,7 @@ async fn status(server: &ServerState, plan: &KeyPlan) -> anyhow::Result<KeyStatu
 }
 
 /// Follows the plan for the life of the process.
-pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+pub(crate) async fn run(server: Arc<Credentials>) -> TaskResult {
     // After a restart, the local state can be older than the files.
     server.store.barrier().await.context("catching up with the store")?;
 
@@ -130,7 +131,7 @@ async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyho
     Ok(())
 }
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<Credentials>) {
     router.json(&STATUS, |call| respond(call.server, Change::None));
     router.json(&ROTATE, |call| respond(call.server, Change::Rotate));
     router.json(&RETIRE, |call| respond(call.server, Change::Retire { retained_key: call.parameters }));
@@ -142,7 +143,7 @@ enum Change {
     Retire { retained_key: String },
 }
 
-async fn respond(server: Arc<ServerState>, change: Change) -> Result<KeyStatus, Status> {
+async fn respond(server: Arc<Credentials>, change: Change) -> Result<KeyStatus, Status> {
     let status = perform(&server, change).await;
     status.map_err(|error| error.downcast().unwrap_or_else(|error| Status::internal_error(format!("{error:#}"))))
 }
