@@ -145,12 +145,16 @@ impl Scheduler {
         }
     }
 
-    /// Records that reporting on a pod failed, so it is reported again on its next attempt.
+    /// Records that reporting on a pod failed, so it is reported again once its class has backed off.
     pub fn report_failed(&mut self, key: &Key, uid: &str) {
         if let Some(id) = self.by_key.get(key)
             && self.pods[*id].uid == uid
         {
-            self.pods[*id].reported = None;
+            let pod = &mut self.pods[*id];
+            pod.reported = None;
+
+            // Otherwise the pod could be pending without a reason for as long as its class is parked.
+            self.queue.retry_soon(|class| class == pod.class);
         }
     }
 

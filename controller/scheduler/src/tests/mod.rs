@@ -74,6 +74,21 @@ fn three() -> [Value; 3] {
 }
 
 #[test]
+fn a_failed_report_is_repeated_with_backoff() {
+    let mut scheduler = Scheduler::default();
+    scheduler.reset(&view(&three(), &[pod("large", "5", json!({}))]));
+    let mut now = Duration::ZERO;
+
+    for expected_seconds in [0, 1, 3, 7, 15, 25, 35] {
+        assert!(matches!(scheduler.place(now, usize::MAX, &mut || 1)[..], [Decision::Unschedulable { .. }]));
+        scheduler.report_failed(&Key::new("d", "large"), "large");
+
+        now = scheduler.next_due().unwrap();
+        assert_eq!(now, Duration::from_secs(expected_seconds));
+    }
+}
+
+#[test]
 fn siblings_spread_over_the_nodes() {
     let pods: Vec<_> = (0..6).map(|i| pod(&format!("p{i}"), "100m", json!({}))).collect();
     assert_eq!(place(&three(), &pods), ["n1", "n2", "n3", "n1", "n2", "n3"]);
