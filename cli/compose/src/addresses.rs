@@ -1,7 +1,8 @@
 //! Gives each replica of a service an address that outlives its pods, and converts `ipv4_address` and `dns`.
 //!
 //! An address is the cluster IP of a Service that nodes translate on all ports. The service's names stay headless
-//! Services, which list those for cluster DNS. Older nodes ignore both annotations, and resolve names to pods.
+//! Services, which list those for cluster DNS. COMPAT(0.3): those nodes ignore both annotations, and resolve names to
+//! pods.
 
 use crate::fields::{Fields, scalar};
 use crate::names::{dns_label, selector};
@@ -16,8 +17,8 @@ use std::net::Ipv4Addr;
 
 /// On a workload: the settings that only its Services implement, so that an edit of them is a release.
 const RESOLUTION: &str = "compose.skiff.dev/resolution";
-/// The annotations of Services that follow from a service's other settings. They are no part of a release, so a project
-/// of an earlier version gets them without a new one, and keeps them in a rollback.
+/// The annotations of Services that follow from a service's other settings. COMPAT(0.3): they are no part of a release,
+/// so those projects get them without a new one, and keep them in a rollback.
 const IMPLIED: [&str; 4] = [ADDRESSES, FALL_BACK_TO_UNREADY, HOST_NETWORK, OWN_NETWORKS];
 
 /// Each replica costs a Service.
@@ -39,7 +40,7 @@ pub fn is_implied(object: &Value) -> bool {
     meta::annotation(object, ALL_PORTS).is_some() && meta::annotation(object, FIXED_IPS).is_none()
 }
 
-/// The object as an earlier version has converted it.
+/// COMPAT(0.3): the object as those versions have converted it.
 pub(crate) fn without_implied(object: &Value) -> Value {
     let mut object = object.clone();
     for key in IMPLIED {
@@ -48,7 +49,7 @@ pub(crate) fn without_implied(object: &Value) -> Value {
     object
 }
 
-/// Adds the present addresses to a release that is older than they are, because running clients have resolved them.
+/// COMPAT(0.3): adds the present addresses to a release without any, because running clients have resolved them.
 pub fn keep_in(release: &mut Vec<Value>, present: &[Value]) {
     let is_service = |object: &Value, name: &str| object["kind"] == "Service" && meta::name(object) == name;
 

@@ -37,7 +37,7 @@ pub fn restored_name(context: &Context<'_>, name: String) -> String {
     former_names.find(|former| claims.contains_key(former)).unwrap_or(name)
 }
 
-/// Whether a release without records created this PVC.
+/// COMPAT(0.2): whether a release without records created this PVC.
 pub fn predates_records(context: &Context<'_>, name: &str) -> bool {
     context.settings.claims.get(name).is_some_and(lacks_purpose)
 }

@@ -64,8 +64,8 @@ pub(crate) fn is_running(version: &Value, workloads: &[Value]) -> bool {
     workloads.iter().any(|workload| is_used_by(version, template(workload)))
 }
 
-/// Gives a Secret the salt of its live versions, or a new one. Content that an earlier release has deployed stays
-/// without one, because its hashes are known already, and new ones would replace its pods.
+/// Gives a Secret the salt of its live versions, or a new one. COMPAT(0.4): content that those releases have deployed
+/// stays without one, because its hashes are known already, and new ones would replace its pods.
 pub(crate) fn add_salt(secret: &mut Value, settings: &Settings) {
     let Some(seed) = settings.salt_seed else { return };
     let mut versions: Vec<_> = settings.secrets.iter().filter(|other| is_version_of(other, secret)).collect();

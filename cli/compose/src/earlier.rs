@@ -1,4 +1,4 @@
-//! Keeps the files that a service saw under a release without records, whose `down` left only PVCs and the namespace.
+//! COMPAT(0.2): keeps the files that a service saw before records existed, when `down` left only PVCs and namespaces.
 
 use crate::claims;
 use crate::names::{dns_label, for_path};

@@ -75,8 +75,8 @@ fn entries(fields: &mut Fields) -> anyhow::Result<Vec<String>> {
     Ok(entries)
 }
 
-/// Adds the names to an otherwise complete pod. A pod that an earlier version deployed without them stays as it is,
-/// because its replacement would lack its files.
+/// Adds the names to an otherwise complete pod. COMPAT(0.3): a pod that those versions deployed without them stays as
+/// it is, because its replacement would lack its files.
 pub fn apply(context: &mut Context<'_>, draft: &mut Draft, replicas: u32) {
     if replicas > 1 && draft.pod["hostname"] == draft.service.name.as_str() {
         draft.pod.as_object_mut().map(|pod| pod.shift_remove("hostname"));

@@ -29,10 +29,10 @@ pub struct Record {
     pub unfilled: BTreeMap<String, PathBuf>,
     /// The PVCs of anonymous volumes, by service and mount point.
     pub anonymous: BTreeMap<String, BTreeMap<String, String>>,
-    /// The mount points that a release without records gave each service. They also hold the files of any `VOLUME`
-    /// below them, which a volume of its own would hide.
+    /// COMPAT(0.2): the mount points that a release without records gave each service. They also hold the files of any
+    /// `VOLUME` below them, which a volume of its own would hide.
     pub adopted_mounts: BTreeMap<String, Vec<PathBuf>>,
-    /// Whether the namespace is older than the record, so that such a release may have run the project.
+    /// COMPAT(0.2): whether the namespace is older than the record, so that such a release may have run the project.
     pub may_predate_records: Option<bool>,
     /// The `Id` and the configuration of each image, by its name in the file.
     pub images: BTreeMap<String, Value>,
@@ -41,7 +41,7 @@ pub struct Record {
     pub variables: BTreeMap<String, Lookup>,
     /// How often each service was recreated on request.
     pub recreations: BTreeMap<String, u64>,
-    /// The services whose pods have the `ulimits` of their file, which earlier releases ignored.
+    /// The services whose pods have the `ulimits` of their file. COMPAT(0.4): those releases ignored them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub with_ulimits: BTreeSet<String>,
     /// The class of new PVCs.

@@ -1,7 +1,7 @@
 //! Completes a pod with its host names and ulimits, in the form in which it already runs if there is one.
 //!
-//! The names depend on the number of replicas, and earlier releases ignored ulimits. Neither scaling nor an upgrade of
-//! Skiff may replace a pod, so both take effect with the service's next edit.
+//! The names depend on the number of replicas. COMPAT(0.4): those releases ignored ulimits. Neither scaling nor an
+//! upgrade of Skiff may replace a pod, so both take effect with the service's next edit.
 
 use crate::output::{Context, Draft};
 use crate::{hosts, kept_files, ulimits};

@@ -1,8 +1,8 @@
 //! A local cluster's directory: its manifest and the entries that it owns.
 //!
 //! The user chooses the directory, so it is never deleted recursively. A new cluster needs an empty one, and removal
-//! deletes a fixed list of entries. Releases before 0.2 wrote no manifest and accepted any directory, so their clusters
-//! are recognised by the supervisor's spec file.
+//! deletes a fixed list of entries. COMPAT(0.1): those releases wrote no manifest and accepted any directory, so their
+//! clusters are recognised by the supervisor's spec file.
 
 use crate::plan;
 use crate::publish::PublishedPort;
@@ -163,7 +163,8 @@ impl Folder {
     /// # Errors
     /// Fails if there is a mount among a node's files, or if an entry cannot be deleted.
     pub fn remove(self) -> Result<Vec<String>> {
-        // In reverse, so that an interrupted removal of an older cluster leaves nodes that are numbered from 1.
+        // COMPAT(0.1): in reverse, so that an interrupted removal of such a cluster leaves nodes that are numbered from
+        // 1.
         for node in self.nodes().iter().rev() {
             for dir in NODE_DIRS.map(|name| self.dir.join(node).join(name)) {
                 reject_mounts(&dir)?;
@@ -214,7 +215,7 @@ fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
     Ok(())
 }
 
-/// Rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of a release before 0.2 created.
+/// COMPAT(0.1): rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of those releases created.
 fn infer_manifest(dir: &Path) -> Option<Manifest> {
     let spec: SupervisorSpec = skiff_json::from_slice(&fs::read(dir.join(SPEC)).ok()?).ok()?;
     if !plan::is_cluster_name(&spec.instance) {

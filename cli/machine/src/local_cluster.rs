@@ -208,7 +208,7 @@ impl LocalCluster {
             // The host reaches the API, and therefore the registry, at this address.
             argv.extend(["--registry-name".into(), format!("127.0.0.1:{}", host.port())]);
             argv.extend(families.ranges());
-            // A joining server adopts the pool, which differs while an earlier release runs the others.
+            // COMPAT(0.4): a joining server adopts the pool, which differs while such a release runs the others.
             if name == "s1" || self.dir.join(name).join("server/ca.key").exists() {
                 argv.push(crate::families::pool_flag(host.address(name)?));
             }

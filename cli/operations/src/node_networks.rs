@@ -10,7 +10,7 @@ use std::time::Duration;
 const NODES_AT_ONCE: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// By node. An earlier release has the error `NotFound`.
+/// By node. COMPAT(0.4): those agents have the error `NotFound`.
 pub type NodeNetworks = BTreeMap<String, Result<NodeNetwork, Error>>;
 
 pub async fn read(api: &Api, nodes: &[&str]) -> NodeNetworks {

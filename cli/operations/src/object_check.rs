@@ -33,7 +33,7 @@ impl Evaluation {
         Ok(evaluation)
     }
 
-    /// Adds the findings that only release 0.2 has, which cannot report them itself.
+    /// COMPAT(0.2): adds the findings that only that release has, which cannot report them itself.
     pub fn add_rules_of_0_2(&mut self) {
         for (key, ingress) in self.view.served_ingresses() {
             for annotation in skiff_reconcile::harmless::annotations(&self.view, &key.namespace, ingress) {

@@ -78,7 +78,8 @@ async fn server_seconds_left(ca: &str, address: &str) -> anyhow::Result<i64> {
     leaf.and_then(|der| skiff_identity::seconds_left(der)).context("cannot parse it")
 }
 
-/// Reads the earlier expiry of the client and the serving certificate from the node's metrics.
+/// Reads the earlier expiry of the client and the serving certificate from the node's metrics. COMPAT(0.1): those
+/// agents report neither.
 async fn node_seconds_left(api: &Api, node: &str) -> anyhow::Result<i64> {
     let body = api
         .stream(&api.all::<Node>().subresource("proxy/metrics").path(node, &[]), "*/*")

@@ -233,7 +233,7 @@ fn stop_units() -> anyhow::Result<()> {
             systemctl(&["stop", name])?;
         }
 
-        // Pods that Skiff 0.1 started are in the unit's cgroup. Both commands fail if there is nothing to do.
+        // COMPAT(0.1): those pods are in the unit's cgroup. Both commands fail if there is nothing to do.
         let _ = systemctl(&["kill", "--signal=KILL", name]);
         let _ = systemctl(&["reset-failed", name]);
     }

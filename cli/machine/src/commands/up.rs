@@ -73,7 +73,7 @@ pub async fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
         }
     };
 
-    // The supervisor of an older release does not know the request.
+    // COMPAT(0.1): those supervisors do not know the request.
     if !ports.is_empty() || !folder.manifest.published.is_empty() {
         let advice =
             "cannot publish the ports; if an older release started the cluster, stop it with `skiff down --keep-data`";

@@ -229,6 +229,7 @@ fn data_changes(settings: &Settings, was_installed: bool) -> anyhow::Result<Vec<
 
 /// Whether a unit's `ExecStart` is none that Skiff has shipped. Replacing it would drop flags such as `--data-dir`.
 fn has_own_command(unit: &str, shipped: &str) -> bool {
+    // COMPAT(0.1): the command of those units.
     let legacy_command = "ExecStart=/usr/local/bin/skiff agent --server ${SERVER} $OPTIONS";
     let mut commands = unit.lines().map(str::trim).filter(|line| line.starts_with("ExecStart="));
     commands.any(|command| command != legacy_command && !shipped.lines().any(|line| line == command))

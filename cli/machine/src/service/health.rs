@@ -71,7 +71,7 @@ pub fn check_node(node: &Node) -> anyhow::Result<()> {
     bail!("the node is not Ready: {}", message.unwrap_or("it has not reported its status"))
 }
 
-/// Returns where a server differs from the cluster's settings. An older server reports nothing.
+/// Returns where a server differs from the cluster's settings. COMPAT(0.2): those servers report nothing.
 pub async fn settings_problems(api: &Api) -> anyhow::Result<Vec<String>> {
     Ok(in_time(api.request(&skiff_routes::settings::GET, &())).await.if_supported()?.unwrap_or_default().problems)
 }

@@ -14,6 +14,7 @@ pub fn wait_for_data((service, data_dir): (Service, &std::path::Path)) -> anyhow
 
 /// Undoes `skiff release-cgroup`. A failure is not fatal, because those pods still need the service.
 pub fn restore_cgroup_limits() {
+    // COMPAT(0.1): those pods are in the unit's cgroup, whose limits `release-cgroup` has lifted.
     match handover::restore() {
         Ok(true) => tracing::info!("restored the resource limits of pods that an older release started"),
         Ok(false) => {}

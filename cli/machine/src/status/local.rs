@@ -68,7 +68,7 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
     let nodes = async { api.all::<kinds::Node>().list(&Selector::ALL).await };
     let (nodes, machines, report) = tokio::join!(nodes, debug::machines(api), health::read(api, Part::All));
     status.health = Health(report);
-    // An older server reports no tasks, and one that is down shows in `api_error`.
+    // COMPAT(0.2): those servers report no tasks. One that is down shows in `api_error`.
     status.failing_tasks = debug::failing_tasks(&machines.unwrap_or_default());
 
     match nodes {

@@ -128,7 +128,7 @@ async fn report(settings: &Settings) -> anyhow::Result<skiff_health::Report> {
     Ok(futures_util::future::select_ok(requests).await?.0)
 }
 
-/// An older release reports no tasks, and the other checks report a process that does not respond.
+/// COMPAT(0.2): those releases report no tasks. The other checks report a process that does not respond.
 async fn failing_tasks(settings: &Settings) -> Vec<FailingTask> {
     let mut machines = match health::server_api(settings) {
         Ok(api) => debug::machines(&api).await.unwrap_or_default(),

@@ -49,6 +49,7 @@ impl Control<'_> {
             Control::Api(api) => pod_network::check(api, nodes).await,
             Control::Server { host, command } => {
                 let nodes: Vec<_> = nodes.iter().map(|name| quote(name)).collect();
+                // COMPAT(0.4): those releases lack the command.
                 let too_old = "echo 'not tested: the pod network; run `skiff doctor` on a server'; exit";
                 let check = format!("{command} cluster check");
                 host.session

@@ -101,7 +101,7 @@ pub async fn run(api: &Api, request: &Request) -> anyhow::Result<String> {
             stored_objects::report(api, binaries, request.progress).await;
         }
 
-        // A rollback returns to the binaries that an interrupted run has replaced, which may be of an earlier release.
+        // COMPAT(0.4): a rollback returns to the binaries that an interrupted run replaced, which may be that old.
         let is_resumed = targets.iter().any(|target| target.machine.is_server() && target.status.previous.is_some());
         let was_delegated = earlier.is_some_and(|(progress, _)| progress.state != State::Done);
         let may_delegate = !is_resumed || was_delegated;

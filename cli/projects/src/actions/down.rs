@@ -48,7 +48,7 @@ pub async fn remove(objects: &Objects, project: &ProjectSource, options: DownOpt
         claims.retain(|claim| workloads.iter().any(|workload| mounts(workload, claim)));
     }
 
-    // For a project of an earlier release, only the workloads show where its data is.
+    // COMPAT(0.2): for those projects, only the workloads show where their data is.
     let mut stored = StoredRecord::load(objects, &live_workloads).await?;
     if let Some(claims) = claims_in(workloads.iter().map(Workload::json).chain(&parts)) {
         stored.record.former_claims.get_or_insert_default().merge(claims);

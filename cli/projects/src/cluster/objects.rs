@@ -129,7 +129,7 @@ impl Objects {
     pub async fn list(&self, kinds: &[&str]) -> Result<Vec<Value>> {
         let selector = self.selector();
         let lists = kinds.iter().map(async |kind| match self.select(kind, &selector).await {
-            // A role that was written for an earlier release does not cover them.
+            // COMPAT(0.2): a role that was written for those releases does not cover them.
             result if *kind == "Ingress" => Ok(if_permitted(result)?.unwrap_or_default()),
             result => result,
         });
@@ -139,7 +139,7 @@ impl Objects {
     /// Objects of the namespace, each with its kind.
     pub async fn select(&self, kind: &str, selector: &Selector) -> Result<Vec<Value>> {
         let mut items = match self.of_kind(kind).list(selector).await {
-            // A role that was written for an earlier release does not cover them.
+            // COMPAT(0.4): a role that was written for those releases does not cover them.
             result if kind == "CronJob" => result.if_permitted()?.unwrap_or_default(),
             result => result?,
         };

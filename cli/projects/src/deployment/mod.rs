@@ -82,7 +82,7 @@ impl Deployment<'_> {
             .map(|workload| workload.service())
     }
 
-    /// A service whose files an earlier version of Skiff left in its container, from where they move to a volume.
+    /// COMPAT(0.2): a service whose files those versions left in its container, from where they move to a volume.
     pub fn service_that_moves_data(&self) -> Option<&Service> {
         self.conversion.services.iter().filter(|service| !service.image_volumes.is_empty()).find(|service| {
             let live = service.objects.last().and_then(|workload| self.survey.find_workload(workload));

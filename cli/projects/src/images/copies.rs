@@ -10,7 +10,7 @@ use skiff_routes::images::{CopyRequest, INSPECT, Inspect, Inspected, Pull};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The record's entry for each of these images that the project's pods get from the cluster. `None` if the server
-/// cannot report that, as one of an earlier release, which stores no copies either.
+/// cannot report that. COMPAT(0.4): those servers cannot, and store no copies either.
 pub async fn in_cluster(objects: &Objects, references: BTreeSet<String>) -> Option<BTreeMap<String, Value>> {
     let request = Inspect { namespace: objects.api.namespace.clone(), references };
     let response = objects.api.request(&INSPECT, &request).await;

@@ -157,7 +157,7 @@ struct Inspection<'a> {
 }
 
 impl Inspection<'_> {
-    /// Returns the new entry for the record. `None` if a node is too old to report it.
+    /// Returns the new entry for the record. COMPAT(0.2): `None` from those nodes.
     async fn run(&self, objects: &Objects, progress: ProgressArgs) -> anyhow::Result<Option<Value>> {
         let name = &self.image.name;
         if let Some(reported) = self.reported {
@@ -241,7 +241,7 @@ pub async fn inspect_all(
         let recorded = record.images.get(&image.name).cloned().unwrap_or_default();
         let is_outside = !image.name.starts_with(CLUSTER_PREFIX);
         let has_digest = recorded.get(DIGEST).is_some();
-        // An entry of an earlier release has no digest, and only a node knows which image runs under that tag.
+        // COMPAT(0.3): those entries have no digest, and only a node knows which image runs under that tag.
         let may_follow_tag = recorded.is_null() || has_digest || policy == PullPolicy::Always;
         let reported = report_of(&image.name);
         let knowledge = Knowledge {
@@ -282,7 +282,7 @@ pub async fn inspect_all(
     failures
 }
 
-/// Fails if a container of an earlier release has an image's `VOLUME` among its own files, which a stop would delete.
+/// COMPAT(0.2): fails if such a container has an image's `VOLUME` among its own files, which a stop would delete.
 pub async fn ensure_volumes_are_mounted(objects: &Objects, services: &[String]) -> anyhow::Result<()> {
     for container in containers::list(objects, services).await? {
         if !container.is_running() || container.pod.annotation(IMAGE_IDS).is_some() {
@@ -317,7 +317,7 @@ async fn from_registry(objects: &Objects, image: &str, id: &str) -> anyhow::Resu
     Ok(description)
 }
 
-/// Has a node pull the image, with its mirrors and the namespace's pull secrets. `None` if the node is too old.
+/// Has a node pull the image, with its mirrors and the namespace's pull secrets. COMPAT(0.2): `None` from those nodes.
 async fn from_node(
     objects: &Objects,
     image: &str,

@@ -25,7 +25,7 @@ impl StoredRecord {
 
     /// The record's ConfigMap, which has no resourceVersion if it is yet to be created.
     pub async fn fetch(objects: &Objects) -> failure::Result<Value> {
-        // It lacks the project's label, with which earlier releases would delete it.
+        // COMPAT(0.2): it lacks the project's label, with which those releases would delete it.
         let name = Record::name(&objects.project);
         let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         Ok(objects.get(&new).await?.unwrap_or(new))

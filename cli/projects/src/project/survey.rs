@@ -108,7 +108,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Creates the namespace ahead of the first deployment, which then knows that no earlier release has used it.
+    /// Creates the namespace ahead of the first deployment. COMPAT(0.2): then no such release has used it.
     pub async fn reserve_namespace(&mut self, objects: &Objects) -> anyhow::Result<()> {
         if !self.lacks_namespace {
             return Ok(());
@@ -135,7 +135,7 @@ impl Survey {
         self.workloads.iter().find(|live| live.is_version_of(object))
     }
 
-    /// Nodes of an earlier version ignore the annotations for ulimits, names and addresses.
+    /// COMPAT(0.4): those nodes ignore the annotation for ulimits, and up to 0.3 those for names and addresses.
     pub fn warn_of_earlier_nodes(&self, conversion: &Conversion) {
         let has_registered = |node: &&Node| node.info().is_some_and(|info| !info.boot_id.is_empty());
         let mut nodes = self.nodes.iter().filter(has_registered);

@@ -86,7 +86,7 @@ impl Releases {
         Ok(releases.history)
     }
 
-    /// The running state and its objects, if an earlier version of Skiff has deployed it without recording a release.
+    /// COMPAT(0.3): the running state and its objects, if those versions deployed it without recording a release.
     async fn unrecorded(&self, objects: &Objects, live: &[Value]) -> anyhow::Result<Option<(Release, Vec<Value>)>> {
         let is_recorded = |workload: &Value| {
             let mut services = self.history.0.iter().filter_map(|release| release.services.get(workload.service()));
@@ -143,7 +143,7 @@ impl Releases {
         self.history.0.iter().any(|release| release.number == number && release.outcome == Outcome::RolledBack)
     }
 
-    /// Gives the images that an earlier version of Skiff has put in the record the digests with which they run.
+    /// COMPAT(0.3): gives the images that those versions have put in the record the digests with which they run.
     pub fn complete(&self, record: &mut Record) {
         let services = self.history.current().into_iter().flat_map(|release| release.services.values());
         for image in services.flat_map(|service| service.images.values()) {

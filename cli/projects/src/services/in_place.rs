@@ -11,7 +11,7 @@ use skiff_compose_proto::annotations::RESTART_REQUESTS;
 use skiff_json::json;
 use std::time::Duration;
 
-/// How long a node may take beyond the grace period. One of an earlier release ignores the request.
+/// How long a node may take beyond the grace period. COMPAT(0.2): those nodes ignore the request.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Restarts some containers of a pod. Returns false if its node did not.

@@ -1,4 +1,4 @@
-//! Preserves the files that a release without records left in a container, under its image's `VOLUME`.
+//! COMPAT(0.2): preserves the files that a release without records left in a container, under its image's `VOLUME`.
 //!
 //! They are copied to the service's new volume. Replicas get no lasting volume, so they keep their pods until an edit.
 

@@ -103,7 +103,7 @@ async fn rejection(objects: &Objects, name: &str, (protocol, address): &Port, ho
     ))
 }
 
-/// An earlier release published ports only over IPv4, and its user may rely on that.
+/// COMPAT(0.5): those releases published ports only over IPv4, and their users may rely on that.
 pub fn announce_ipv6(survey: &Survey, conversion: &Conversion) {
     for wanted in conversion.objects() {
         let Some((listed, live)) = meta::annotation(wanted, IPV6_PORTS).zip(survey.find(wanted)) else { continue };

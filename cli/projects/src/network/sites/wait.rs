@@ -183,7 +183,7 @@ async fn wait_for(
 
         let (verdict, problems) = match &report {
             Ok(report) => verdict(report, &subject),
-            // A server of an earlier release has no list.
+            // COMPAT(0.3): those servers have no list.
             Err(_) if poller.elapsed() >= PROPAGATION => (Verdict::Open, Vec::new()),
             Err(_) => (Verdict::Down, Vec::new()),
         };

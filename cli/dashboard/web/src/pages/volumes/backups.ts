@@ -3,7 +3,7 @@ import { age } from "../../format";
 import type { State } from "../../kube";
 import type { Remote } from "../../store";
 
-/** `ClusterStatus` of skiff-backup. A server of an older release omits the optional fields. */
+/** `ClusterStatus` of skiff-backup. COMPAT(0.2): those servers omit the optional fields. */
 export interface BackupStatus {
   now: string;
   claims?: Record<string, string>;
