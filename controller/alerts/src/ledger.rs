@@ -19,7 +19,7 @@ const DELIVERED_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Ledger {
-    /// The last Raft term whose leader sends alerts. The leader of another term may run an older release.
+    /// The last Raft term whose leader sends alerts. COMPAT(0.3): those leaders send none.
     pub term: u64,
     /// The receivers that have been failing for a while, by name.
     pub failures: BTreeMap<String, Failure>,

@@ -1,7 +1,7 @@
 //! Decides which server sends.
 //!
-//! The leader does, and records its term in the ledger. Without a quorum, or under a leader of an older release, the
-//! servers query each other and one stands in. Servers that cannot reach each other both send.
+//! The leader does, and records its term in the ledger. Without a quorum, or under a leader that sends none
+//! (COMPAT(0.3)), the servers query each other and one stands in. Servers that cannot reach each other both send.
 
 use skiff_routes::alerts::Claim;
 use std::time::Duration;

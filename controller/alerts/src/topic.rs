@@ -140,7 +140,7 @@ impl Unsettled {
         }
     }
 
-    /// A lost machine has returned once it sends heartbeats, even if it reports nothing else, as an older release does.
+    /// A lost machine has returned once it sends heartbeats, even without a report. COMPAT(0.3): those send none.
     pub fn trust_heartbeats<'p>(&mut self, announced: impl Iterator<Item = &'p Problem>) {
         let lost = announced.filter(|problem| problem.kind == Kind::MachineLost);
         self.observed.extend(lost.map(of));

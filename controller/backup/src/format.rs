@@ -36,7 +36,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The oldest format that holds a backup, so that older releases read all that they can.
+    /// The oldest format that holds a backup. COMPAT(0.2): those releases read only format 1.
     pub fn format_for(is_incremental: bool, has_replicated_storage: bool) -> u32 {
         match (has_replicated_storage, is_incremental) {
             (true, _) => 3,

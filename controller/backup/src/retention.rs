@@ -19,7 +19,7 @@ pub struct Inventory {
     pub bytes: u64,
     /// Whether each copy is consistent.
     pub copies: BTreeMap<String, bool>,
-    /// The digest of the file as it was written. `None` from an older release.
+    /// The digest of the file as it was written. COMPAT(0.3): `None` from those releases.
     pub sha256: Option<String>,
     /// For a backup in the bucket that was read back from there, when it was taken.
     pub proven: Option<Timestamp>,
@@ -101,7 +101,7 @@ impl Protected {
                     best_copies.extend(better.clone());
                     better.into_keys().collect()
                 }
-                // A backup of an older release may have anything that the newer ones lack.
+                // COMPAT(0.2): those backups have no inventory, and may have anything that the newer ones lack.
                 _ => self.failed.iter().filter(|item| !best_copies.contains_key(*item)).cloned().collect(),
             };
             if position < keep || last_copies.is_empty() {

@@ -39,7 +39,7 @@ fn backups(server: &str) -> Subject {
 
 fn server_problem(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     let name = &server.server;
-    // An older release has one error for itself and its volumes.
+    // COMPAT(0.3): those servers have one error for themselves and their volumes.
     let legacy = server.error.clone().filter(|_| server.scope.is_none());
     let legacy = legacy.map(|message| Failure::after(None, server.last.unwrap_or(status.now), message));
 
@@ -133,7 +133,7 @@ fn data_problem(status: &ClusterStatus, item: &DataItem, nodes_with_data: &BTree
     let mut copies: Vec<_> = status.exports.0.get(&item.id).cloned().unwrap_or_default();
     let mut servers = Vec::new();
     for server in &status.servers {
-        // An older release reports neither where its copies are nor what it takes.
+        // COMPAT(0.3): those servers report neither where their copies are nor what they take.
         let legacy = server.good_copies.get(&item.id).filter(|_| server.scope.is_none());
         copies.extend(legacy.map(|time| GoodCopy { time: *time, machine: None }));
         copies.extend(server.copies.0.get(&item.id).cloned().unwrap_or_default());

@@ -145,8 +145,8 @@ fn eviction_problem(seen: &Observations, name: &str) -> Option<Problem> {
     Some(problem.with_evidence([format!("pod {namespace}/{pod} has filled it with files outside volumes")]))
 }
 
-/// The condition outlasts the shortage, and an agent may have stricter thresholds or be too old to
-/// report its disk.
+/// The condition outlasts the shortage, and an agent may have stricter thresholds. COMPAT(0.3): those agents do not
+/// report their disks.
 fn pressure_problem(seen: &Observations, name: &str) -> Option<Problem> {
     if !has_pressure(seen, name) {
         return None;

@@ -77,7 +77,7 @@ pub enum Contact {
         /// For how long it has applied no entry although there were some.
         stuck_for: Duration,
     },
-    /// It runs an older release, or has not been queried yet.
+    /// It has not been queried yet, or COMPAT(0.3): runs such a release.
     Unobserved,
     Silent(Duration),
 }

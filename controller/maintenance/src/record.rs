@@ -136,7 +136,7 @@ impl Record {
         })
     }
 
-    /// Takes the run from the key that earlier releases read and write too.
+    /// COMPAT(0.4): takes the run from the key that those releases read and write too.
     pub fn adopt(&mut self, run: Run) {
         let started = run.started;
         match self.reboot_mut().filter(|reboot| reboot.run.started == started) {

@@ -8,7 +8,7 @@
 //! serves. The original of a Compose service's pod is also the previous version, whose ports are on its ReplicaSet.
 //! A StatefulSet's pod has no spare, so the other members stand in until it has opened a port.
 //!
-//! Unknown ports, as with a probe or an older agent, require nothing and meet every requirement.
+//! Unknown ports, as with a probe, require nothing and meet every requirement. COMPAT(0.4): those agents report none.
 
 use crate::action::Context;
 use crate::clock::after;

@@ -212,7 +212,7 @@ pub fn write_identity(disk: &dyn Disk, cluster_id: u64, id: MemberId, seeds: &[M
 const LOCKED_FORMAT: u32 = 3;
 const _: () = assert!(COMMAND_FORMAT < LOCKED_FORMAT, "the next format of commands is 4");
 
-/// Makes releases before 0.2 exit when they are started on this member's data. Atomic, and harmless to repeat.
+/// COMPAT(0.1): makes those releases exit when they are started on this member's data. Atomic, and harmless to repeat.
 ///
 /// # Errors
 /// A member runs on the directory, or its identity cannot be read or replaced.

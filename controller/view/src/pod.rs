@@ -83,7 +83,8 @@ pub struct Pod {
     pub has_empty_dir: bool,
     /// The key under which its files outside volumes outlive it.
     pub files_key: Option<Arc<str>>,
-    /// Whether those files include data. `None` until its node reports that it has them, which an older one never does.
+    /// Whether those files include data. `None` until its node reports that it has them. COMPAT(0.4): those nodes never
+    /// do.
     pub writes_data: Option<bool>,
     /// The annotation `skiff.dev/failover`.
     pub failover: Option<Arc<str>>,

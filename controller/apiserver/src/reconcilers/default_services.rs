@@ -53,7 +53,7 @@ async fn ensure_dns(client: &Client, address: IpAddr) -> Result<(), Status> {
     });
     match client.create(&services, "kube-system", service).await {
         Err(status) if status.reason == "AlreadyExists" => Ok(()),
-        // In an older cluster, another Service may already have this IP. DNS still works.
+        // COMPAT(0.1): in a cluster from format 1, another Service may already have this IP. DNS still works.
         Err(status) if status.reason == "Invalid" => {
             tracing::warn!(%address, "failed to create Service kube-system/kube-dns; delete the Service that uses its IP and restart a server: {}", status.message);
             Ok(())

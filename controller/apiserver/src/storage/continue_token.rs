@@ -51,7 +51,7 @@ impl ContinueToken {
             return Err(invalid("encoded start key empty or not relative".into()));
         }
 
-        // Tokens from older servers have no timestamp.
+        // COMPAT(0.1): tokens from servers of format 1 have no timestamp.
         let since = value.get("since").and_then(Value::as_i64).unwrap_or_else(|| Timestamp::now().as_second());
         Ok(ContinueToken { revision: u64::try_from(revision).ok(), start, since })
     }

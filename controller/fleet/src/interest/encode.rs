@@ -143,13 +143,13 @@ pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> A
             annotations.get_or_insert_default().insert(FULL_SPEC.into(), json!(spec).to_string());
         }
         if settings.canary.is_some() {
-            // Older agents would let a canary replace its main Ingress.
+            // COMPAT(0.1): those agents would let a canary replace its main Ingress.
             spec.default_backend = None;
             for rule in spec.rules.iter_mut().flatten() {
                 rule.http = None;
             }
         }
-        // Older agents neither enforce a restriction nor deny its routes. Without a Service they respond with 503.
+        // COMPAT(0.1): those agents neither enforce a restriction nor deny its routes. Without a Service they send 503.
         let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
         let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
         for service in backends.flat_map(|backend| &mut backend.service) {

@@ -95,7 +95,7 @@ impl Ingresses {
     }
 }
 
-/// Agents cannot look up middlewares, and those of 0.2 deny every snippet.
+/// Agents cannot look up middlewares. COMPAT(0.2): those agents also deny every snippet.
 fn without_harmless_annotations(view: &View, key: &Key, ingress: &Ingress) -> Ingress {
     let harmless = skiff_reconcile::harmless::annotations(view, &key.namespace, ingress);
     let mut stripped = ingress.clone();

@@ -1,6 +1,7 @@
 //! The plan and the steps of a drain, a rebalance and an upgrade, without I/O or a clock.
 //!
-//! The leader runs them as stored operations. A client runs an upgrade from or to 0.4.0 or earlier in memory.
+//! The leader runs them as stored operations. COMPAT(0.4): a client runs an upgrade from or to those releases in
+//! memory.
 //!
 //! # Invariants
 //!

@@ -15,7 +15,7 @@ use skiff_view::View;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Reboot {
-    /// The part that earlier releases know. A leader of such a release may have advanced it alone.
+    /// COMPAT(0.4): the part that those releases know. Such a leader may have advanced it alone.
     pub run: Run,
     /// `None` if this release has shown nobody a plan. Each machine is then planned at its turn.
     pub promises: Option<Promises>,

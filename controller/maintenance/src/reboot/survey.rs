@@ -44,7 +44,7 @@ pub fn has_enough_servers(name: &str, world: World<'_>) -> bool {
 /// Why the cluster cannot spare a machine now.
 pub fn objection(target: &str, world: World<'_>) -> Option<String> {
     let seen = world.seen;
-    // An older server relays the requests of an upgrade without a look at the record.
+    // COMPAT(0.4): those servers relay the requests of an upgrade without a look at the record.
     if seen.is_upgrade_locked {
         return Some(Activity::new(exclusion::Kind::Upgrade, []).objection());
     }

@@ -246,7 +246,7 @@ impl Turn {
         };
         facts.unfinished = pods.or(world.seen.missing_copies.clone()).or(unsteady);
 
-        // A leader of an earlier release has begun this turn.
+        // COMPAT(0.4): such a leader has begun this turn.
         let Some(before) = &self.before else { return };
         let mut problems = survey::problems(name, world);
         problems.retain(|identity, _| !before.problems.contains(identity));

@@ -187,6 +187,7 @@ impl<'a> Report<'a> {
 
     pub fn save_history(&mut self, history: &ScaleHistory) {
         let annotations = self.updated_hpa.metadata.annotations.get_or_insert_default();
+        // COMPAT(0.3): those leaders wrote this key, which readers prefer.
         annotations.remove(SCALE_HISTORY.legacy_key);
         match history.text() {
             Some(text) => {

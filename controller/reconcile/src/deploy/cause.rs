@@ -18,7 +18,7 @@ pub(super) fn set(workload: &mut Value, text: &str) {
     let value = format!("{}: {text}", meta::generation(workload) + 1);
     ANNOTATION.set(workload, &value);
 
-    // An older CLI would take the rollback for a success. The workload differs from its manifest in any case.
+    // COMPAT(0.3): those CLIs would take the rollback for a success. The workload differs from its manifest anyway.
     if is_rollback(&text) {
         meta::set_annotation(workload, ANNOTATION.legacy_key, &value);
     }

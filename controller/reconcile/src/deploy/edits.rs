@@ -137,7 +137,7 @@ pub fn adopt(document: &Value, live: &Value, manager: &str) -> Option<Value> {
     let root = Pair { wanted: document, live, path: Path::new() };
 
     let paths: Vec<Path> = if is_secret(document) {
-        // Earlier releases applied `stringData` as it was.
+        // COMPAT(0.2): those releases applied `stringData` as it was.
         let applied = entries.iter().find(|entry| is_own(entry))?["fieldsV1"]["f:stringData"].as_object()?;
         let keys = applied.keys().filter_map(|key| key.as_str().strip_prefix("f:"));
         keys.map(|key| root.field("data").field(key)).filter(Pair::is_omitted).map(|key| key.path).collect()

@@ -15,7 +15,7 @@ pub enum Files {
     Copied,
     /// They follow it, but it must stop first, because it writes data there.
     CopiedAfterStop,
-    /// They cannot follow it, as with an older agent.
+    /// They cannot follow it. COMPAT(0.4): on those agents they never can.
     Left,
 }
 

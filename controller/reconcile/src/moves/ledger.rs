@@ -107,7 +107,7 @@ fn location(layer: &Layer) -> Location {
     Location { pod: layer.pod.clone(), node: layer.node.clone() }
 }
 
-/// An older agent reports no layer, and starts the pod without waiting.
+/// COMPAT(0.4): those agents report no layer, and start the pod without waiting.
 fn has_started(pod: &Pod) -> bool {
     pod.writes_data.is_some() || &*pod.phase == "Running"
 }

@@ -14,7 +14,7 @@ use skiff_view::{Key, Lease, Pod};
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
 pub(super) fn plan(context: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> bool {
     let policy = policy(context.view, context.settings.stateful_failover, pod);
-    // An older agent confirms nothing, and leases these pods on its own.
+    // COMPAT(0.1): those agents confirm nothing, and lease these pods on their own.
     let is_leased = match annotation(node, FENCES) {
         Some(_) => context.view.runs_once(pod),
         None => pod.lease == Lease::Armed || is_fenced_by_its_volumes(context, pod) || bug!("moved_without_a_lease"),

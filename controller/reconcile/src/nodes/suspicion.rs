@@ -16,7 +16,8 @@ use skiff_failover::suspicion::{self, SUSPECTED, TIMEOUT};
 use skiff_json::{Value, json};
 use skiff_view::{Key, Pod};
 
-/// How long a returned node has to report its pods. A report through a 0.2 server leaves the mark in place.
+/// How long a returned node has to report its pods. COMPAT(0.2): a report through those servers leaves the mark in
+/// place.
 const REPORT_WITHIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// The node's new condition and its event, or `None` if the stored one is right.

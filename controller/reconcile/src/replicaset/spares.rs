@@ -42,7 +42,7 @@ impl Replica {
     }
 }
 
-/// Whether the Node object shows that the node is lost. A 0.2 leader sets only the taint.
+/// Whether the Node object shows that the node is lost. COMPAT(0.2): those leaders set only the taint.
 pub(super) fn is_marked_lost(node: &Node) -> bool {
     suspicion::is_suspected(node) || is_unreachable(node)
 }

@@ -122,6 +122,7 @@ impl ClaimState<'_> {
                 self.set_status(json!({"conditions": conditions}));
             }
         } else if changing.iter().any(|condition| condition.reason.as_ref() == Some(class)) {
+            // COMPAT(0.3): those leaders wrote the legacy key, which readers prefer.
             let annotations = json!({(FORMER_CLAIM_CLASS.key): current, (FORMER_CLAIM_CLASS.legacy_key): null});
             self.change(json!({"metadata": {"annotations": annotations}, "spec": {"storageClassName": class}}));
         } else {

@@ -1,4 +1,4 @@
-//! Serves `skiff member` and `skiff ca`, with the handlers of the gRPC calls that older clients use.
+//! Serves `skiff member` and `skiff ca`. COMPAT(0.4): those clients reach the same handlers by gRPC.
 
 use crate::ServerState;
 use crate::credentials::ca::RotationHandler;

@@ -79,7 +79,7 @@ async fn add(server: &ServerState, request: AddRequest) -> Result<Added, Status>
     Ok(Added { name, format: receiver.format, server: sender })
 }
 
-/// Returns the name of the server whose message was accepted: the leader, unless that runs an older release.
+/// Returns the name of the server whose message was accepted: the leader. COMPAT(0.3): those leaders send none.
 async fn test_from_sender(server: &ServerState, receiver: &Receiver) -> Result<String, Status> {
     let leader = server.store.leadership().borrow().leader;
     let mut members = server.store.members();

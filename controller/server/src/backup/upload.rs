@@ -33,7 +33,7 @@ pub(super) async fn run(server: &Arc<Backups>, reason: &str) -> anyhow::Result<(
     expire(server, bucket, reason, newest).await
 }
 
-/// An older release stored none.
+/// COMPAT(0.3): those releases stored none.
 async fn digest(server: &Arc<Backups>, index: &Index, file: &Stored) -> anyhow::Result<String> {
     if let Some(sha256) = index.folder.get(file.name()).and_then(|inventory| inventory.sha256.clone()) {
         return Ok(sha256);

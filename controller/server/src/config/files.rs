@@ -15,7 +15,7 @@ const PEERS: &str = "peers.json";
 /// The keys that encrypt Secrets at rest.
 const SEALING_KEYS: &str = "sealing.keys";
 
-/// This server's private key. Format 1 had none.
+/// This server's private key. COMPAT(0.1): format 1 had none.
 const SERVER_KEY: &str = "server.key";
 
 /// The key that signs service account tokens.
@@ -45,8 +45,8 @@ pub struct ServerFiles {
 /// Recursion limit, above the depth of the image store.
 const DEPTH_MAX: u32 = 16;
 
-/// Creates the directory, or removes group and other permissions that an older version left in it. It holds the CA key
-/// and all Secrets.
+/// Creates the directory, which holds the CA key and all Secrets. COMPAT(0.1): removes the group and other permissions
+/// that those versions left in it.
 fn restrict_permissions(dir: &Path, depth: u32) -> std::io::Result<()> {
     skiff_runtime::private::dir(dir)?;
     for entry in std::fs::read_dir(dir)? {
@@ -78,8 +78,9 @@ impl ServerFiles {
 
     /// Upgrades the directory to the current format. Each step is atomic and is repeated after a crash.
     ///
-    /// Format 2 encrypts Secrets and repacks images, which a format 1 release cannot read and would delete. That
-    /// release ignores the `format` file, so the store gets a marker that it does check before the server starts.
+    /// COMPAT(0.1): format 2 encrypts Secrets and repacks images, which a format 1 release cannot read and would
+    /// delete. That release ignores the `format` file, so the store gets a marker that it does check before the server
+    /// starts.
     pub fn upgrade(&self) -> anyhow::Result<()> {
         let is_format_1 = !data_format::check(&self.dir)? && !self.dir.join(SERVER_KEY).exists();
         if is_format_1 && skiff_store::has_data(&self.store()) {

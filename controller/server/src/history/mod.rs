@@ -56,7 +56,7 @@ async fn respond(call: Call<History, Filter>) -> Result<Report, Status> {
     let api = server.api.get().ok_or_else(|| Status::service_unavailable("this server is starting; try again"))?;
     let mut query = NodeQuery { filter, now, not_before: 0 };
     if !query.filter.namespace.is_empty() {
-        // To a client, 404 means that the server is older than this route.
+        // COMPAT(0.5): to those clients, 404 means that the server is older than this route.
         let found = api.namespace_with_origin(&query.filter.namespace).await;
         let (namespace, _) =
             found.map_err(|status| if status.code == 404 { Status::bad_request(status.message) } else { status })?;

@@ -114,8 +114,8 @@ impl Resolved {
     }
 }
 
-/// The namespace that will run an image, or `None` for a server that replicates it. An older node sends its
-/// architecture without a namespace, and gets no private image, because it would let every pod use it.
+/// The namespace that will run an image, or `None` for a server that replicates it. COMPAT(0.4): those nodes send their
+/// architecture without a namespace, and get no private image, because they would let every pod use it.
 fn user_of(request: &pb::ImageRequest) -> Option<&str> {
     (!request.architecture.is_empty() || !request.namespace.is_empty()).then_some(&request.namespace)
 }

@@ -92,7 +92,7 @@ fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
     Digest::parse(&record.manifest).ok()
 }
 
-/// Fills in the manifest of records from older versions, which stored images unpacked, if this server has the image.
+/// COMPAT(0.1): fills in the manifest of format 1 records, whose images were unpacked, if this server has the image.
 async fn adopt(
     server: &Arc<Images>,
     mut catalogue: Vec<pb::ImageRecord>,
@@ -117,7 +117,7 @@ fn fits(store: &ImageStore, record: &pb::ImageRecord) -> bool {
 fn referenced_digests(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Option<BTreeSet<Digest>> {
     let mut named = BTreeSet::new();
     for record in catalogue {
-        // Older versions recorded no manifest.
+        // COMPAT(0.1): format 1 recorded no manifest.
         let root = manifest(record)?;
         if store.is_complete(&root) {
             named.extend(store.closure(&root).ok()?.iter().cloned());

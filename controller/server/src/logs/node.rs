@@ -87,7 +87,7 @@ impl NodeReader {
     }
 
     fn fail(&mut self, failure: Failure) {
-        // The client reads an older agent's pods through `pods/log`, also after that agent's upgrade.
+        // COMPAT(0.3): the client reads those agents' pods through `pods/log`, also after their upgrade.
         self.has_ended = self.request.query.follow != Follow::Always || matches!(failure, Failure::Unsupported);
         self.body = None;
         self.buffer.clear();

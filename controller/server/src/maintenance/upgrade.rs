@@ -40,7 +40,7 @@ pub(super) fn routes(router: &mut Router<Maintenance>) {
     });
 }
 
-/// Keeps a client that runs the steps itself, as an older one does, away from other maintenance.
+/// Keeps a client that runs the steps itself away from other maintenance. COMPAT(0.4): those clients always do.
 async fn admit(server: &ServerState, action: &Action) -> anyhow::Result<()> {
     if matches!(action, Action::Status | Action::Confirm { .. } | Action::Unknown(_)) {
         return Ok(());

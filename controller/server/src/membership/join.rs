@@ -121,7 +121,7 @@ async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Tok
     let ca = CertPair { certificate: response.ca, key: response.ca_key };
     // Store the peers before the keys. With only the keys, a server that crashed here would bootstrap a separate store.
     files.remember_peers(&response.peers)?;
-    // An older cluster has no encryption key yet; this server gets one when the others do.
+    // COMPAT(0.1): a cluster of format 1 has no encryption key yet; this server gets one when the others do.
     if !response.sealing_keys.is_empty() {
         files.save_encryption_keys(&EncryptionKeys::parse(&response.sealing_keys)?)?;
     }

@@ -55,7 +55,7 @@ async fn query(options: &Options) -> anyhow::Result<Option<Record>> {
     let request = pb::JoinRequest { token: token.to_string(), name: name.clone(), ..Default::default() };
     let response = skiff_client::join::join(address, &token, request).await?;
     let values: Values = if response.settings_json.is_empty() {
-        // Older servers report only their ranges.
+        // COMPAT(0.2): those servers report only their ranges.
         [(CLUSTER_CIDR.into(), vec![response.cluster_cidr]), (SERVICE_CIDR.into(), vec![response.service_cidr])].into()
     } else {
         skiff_json::from_slice(&response.settings_json).context("decoding the cluster's settings")?

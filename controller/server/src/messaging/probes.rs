@@ -29,7 +29,7 @@ pub async fn run_batch(server: &ServerState, witnesses: &[String], batch: Vec<Pr
 
         match tokio::time::timeout(2 * TIMEOUT, query(server, witness, &open)).await.context("no response").flatten() {
             Ok(found) => outcomes.extend(open.into_iter().zip(found).filter(|(_, found)| *found != Outcome::Untested)),
-            // It is stopping or runs an older release, which says nothing about the addresses.
+            // It is stopping, or COMPAT(0.4): runs such a release. That says nothing about the addresses.
             Err(error) => tracing::debug!(node = %witness, "cannot run probes: {error:#}"),
         }
     }

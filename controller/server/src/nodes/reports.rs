@@ -50,7 +50,7 @@ pub fn pod_status(reported: &Value, stored: &Value) -> Value {
     let others = stored["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
-        // The report ends the pod's suspicion, even if an older agent echoes the condition.
+        // The report ends the pod's suspicion. COMPAT(0.2): those agents echo the condition.
         conditions.retain(|condition| condition["type"] != SUSPECTED);
     }
 

@@ -52,7 +52,7 @@ impl NodeConnector for AgentConnector {
 /// node's side is closed and flushed, or when the client disconnects, in which case the node is notified.
 ///
 /// With `should_drain`, the client's remaining input is delivered first, followed by frames that close stdin and
-/// stdout. Older agents ignore the second.
+/// stdout. COMPAT(0.1): those agents ignore the second.
 async fn relay(stream: CallStream, client: NodeStream, should_drain: bool) {
     let CallStream { send: to_node, receive: mut from_node, cancel_handle } = stream;
     let NodeStream { send: to_client, receive: mut from_client } = client;

@@ -1,7 +1,7 @@
 //! The record in the store. Its keys are outside the API's, so only Skiff's own routes reach them.
 //!
-//! Earlier releases know only the key of reboots, and may change it. It holds nothing else, so an older leader never
-//! mistakes another operation for a reboot.
+//! COMPAT(0.4): those releases know only the key of reboots, and may change it. It holds nothing else, so such a leader
+//! never mistakes another operation for a reboot.
 
 use crate::ServerState;
 use anyhow::{Context as _, Result, ensure};

@@ -32,7 +32,7 @@ fn ranges_in(object: &Value, field: &str) -> Vec<Cidr> {
 }
 
 fn stranded_node(mut nodes: Vec<Value>, old: Option<Vec<Cidr>>, new: &[Cidr]) -> Option<String> {
-    // Older servers may have disagreed. The first node has its range from the server that created the cluster.
+    // COMPAT(0.2): those servers may have disagreed. The first node has its range from the cluster's first server.
     if old.is_none() {
         nodes.sort_by_key(|node| meta::str_at(node, &["metadata", "creationTimestamp"]).to_owned());
         nodes.truncate(1);

@@ -20,7 +20,7 @@ pub struct LocalCopy {
 }
 
 impl LocalCopy {
-    /// Returns `None` in a new, restored or older data directory.
+    /// Returns `None` in a new or restored data directory. COMPAT(0.2): those releases wrote no copy.
     pub fn read(data_dir: &Path) -> anyhow::Result<Option<LocalCopy>> {
         let path = data_dir.join("server").join(FILE);
         let bytes = match std::fs::read(&path) {

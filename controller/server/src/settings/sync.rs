@@ -65,7 +65,7 @@ async fn synchronize(server: &SettingsSync) -> anyhow::Result<LocalCopy> {
         }
     };
 
-    // Ranges that were adopted from an older server are not in the store until that server is upgraded.
+    // COMPAT(0.2): ranges that were adopted from such a server are not in the store until it is upgraded.
     copy.record.extend(record);
     copy.given.clone_from(&flags.given);
     virtual_ip::setting::apply(&server.credentials, copy.virtual_ip())?;

@@ -52,8 +52,7 @@ impl Rotation {
         split_certificates(&text).concat()
     }
 
-    /// Returns the issuer's certificate. The stored text may contain more, because older versions stored the entire
-    /// bundle.
+    /// Returns the issuer's certificate. COMPAT(0.1): those versions stored the entire bundle.
     pub fn issuer(&self) -> String {
         let text = match self.step {
             Step::Trust => &self.old,

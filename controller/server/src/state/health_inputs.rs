@@ -48,7 +48,7 @@ pub type Peers = BTreeMap<MemberId, Peer>;
 #[derive(Clone)]
 pub enum Peer {
     Reports(Received<ServerHealth>),
-    /// It responds, but runs a release without these measurements.
+    /// COMPAT(0.3): those servers respond without these measurements.
     Older,
     SilentSince(Instant),
 }

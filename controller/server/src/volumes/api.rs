@@ -73,7 +73,7 @@ async fn upload(call: Call<ServerState, Body, (String, String)>) -> Result<Reply
     let Call { server, parameters: (node, copy), request: body, .. } = call;
     let route = of_agent::UPLOAD.at(copy);
 
-    // An older client does not announce its restore.
+    // COMPAT(0.4): those clients do not announce their restore.
     let upload = node::while_alive(&server, &node, node::upload(&server, &node, &route, body));
     claims::exclusively(&server, Activity::new(Kind::Restore, [&node]), &user, upload)
         .await
@@ -205,7 +205,7 @@ async fn store_new(client: &Client, moving: &mut Move) -> anyhow::Result<()> {
     .await
 }
 
-/// Fails if a server does not know this route. As the leader, it would leave the work where it is.
+/// COMPAT(0.2): fails if a server does not know this route. As the leader, it would leave the work where it is.
 pub(crate) async fn check_servers<Q, R>(server: &ServerState, route: &Route<Q, R>) -> anyhow::Result<()> {
     for member in server.store.members().iter().filter(|member| member.id != server.store.id()) {
         let probe = relay::upload(server, &member.name, "system:skiff-volumes", route, Body::empty());

@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(8);
 const LIVE_SILENCE_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The agent does not have the route.
+/// The agent does not have the route. COMPAT(0.4): those agents lack `/layers`, and earlier ones more.
 #[derive(Debug, thiserror::Error)]
 #[error("node {0} runs an older release; run `skiff upgrade`")]
 pub struct OlderRelease(String);

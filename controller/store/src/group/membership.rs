@@ -230,9 +230,9 @@ impl AnnounceTrigger {
 }
 
 /// Announces this member's key whenever the [`AnnounceTrigger`] changes, until the member stops. Its own record is not
-/// enough: a member that ran an older version during the last announcement has dropped the key, from its snapshots too.
-/// Once upgraded, that member announces its own key, which triggers the others. Announcing a known key changes nothing,
-/// so the exchange terminates.
+/// enough: a member that ran an old version (COMPAT(0.1)) during the last announcement has dropped the key, from its
+/// snapshots too. Once upgraded, that member announces its own key, which triggers the others. Announcing a known key
+/// changes nothing, so the exchange terminates.
 async fn reannounce_key(store: Store, own_record: Member, mut last: AnnounceTrigger) -> TaskResult {
     loop {
         next_round(POLL_INTERVAL).await;

@@ -87,7 +87,7 @@ pub struct Excess {
 }
 
 /// Finds the objects that reach beyond a namespace with credentials by their priority, their addresses or their fields.
-/// An earlier release admitted those, and they keep running.
+/// COMPAT(0.5): those releases admitted them, and they keep running.
 pub async fn stored_excesses(context: &Context) -> Result<Vec<Excess>, Status> {
     if list_in(context, "", "serviceaccounts", deployer::NAMESPACE).await?.is_empty() {
         return Ok(Vec::new());

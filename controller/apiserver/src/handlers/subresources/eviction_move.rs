@@ -15,7 +15,7 @@ use skiff_types::keys::REPLACEMENT_PENDING;
 use skiff_types::meta;
 use std::time::Duration;
 
-/// A leader of an older release never responds to a request.
+/// COMPAT(0.3): those leaders never respond to a request.
 const RESPONSE_MAX: SignedDuration = SignedDuration::from_secs(5);
 /// The controllers give up earlier, unless such a leader has taken over, or `minReadySeconds` is longer.
 const STAGE_MAX: SignedDuration = SignedDuration::from_mins(10);

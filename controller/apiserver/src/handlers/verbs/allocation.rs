@@ -24,8 +24,8 @@ use std::net::IpAddr;
 
 /// Key prefix of IPAddress objects.
 const ADDRESSES: &str = "/registry/networking.k8s.io/ipaddresses/";
-/// Key prefix of the allocation records that predate IPAddress objects. An IP is free only if neither key exists. Both
-/// are written for one more version, because older servers that only read this prefix may still be running.
+/// Key prefix of the allocation records that predate IPAddress objects. An IP is free only if neither key exists.
+/// COMPAT(0.1): both are written, because servers of format 1 read only this prefix.
 const LEGACY_PREFIX: &str = "/registry/ranges/serviceips/";
 const PORTS: &str = "/registry/ranges/servicenodeports/";
 /// Number of random attempts before falling back to a linear search of the range.

@@ -70,7 +70,7 @@ pub fn parts(view: &View) -> BTreeMap<Key, Part> {
     let keyed_parts = listeners.chain(routes).map(|(object, part)| {
         let key = &object.identity.key;
         let plural = &object.identity.resource.plural;
-        // An older node keeps what it has under a key whose new value it cannot decode.
+        // COMPAT(0.4): those nodes keep what they have under a key whose new value they cannot decode.
         let is_dedicated = matches!(part, Part::DedicatedListeners { .. } | Part::DedicatedRoute(_));
         let suffix = if is_dedicated { " dedicated" } else { "" };
         // A space sorts before every character allowed in a name, so parts are ordered by object name.

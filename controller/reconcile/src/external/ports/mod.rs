@@ -197,7 +197,7 @@ fn is_node_port((_, number): &Port) -> bool {
     u16::try_from(*number).is_ok_and(|number| NODE_PORTS.contains(&number))
 }
 
-/// Whether every agent that has registered is newer than 0.5.0.
+/// COMPAT(0.5): whether every agent that has registered is newer than that.
 pub(super) fn all_nodes_split_ports(view: &View) -> bool {
     let is_older = |node: &Node| {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());

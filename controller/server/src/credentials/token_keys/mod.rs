@@ -54,7 +54,7 @@ fn ids(keys: &[String]) -> anyhow::Result<Vec<String>> {
     keys.iter().map(|key| TokenSigner::key_id(key)).collect()
 }
 
-/// Returns each server's name and report. A server of an older release has no report.
+/// Returns each server's name and report. COMPAT(0.1): those servers have no report.
 async fn reports(server: &ServerState) -> anyhow::Result<Vec<(String, Option<String>)>> {
     let stored = server.store.range(local_read(KeyRange::prefix(REPORTS))).await?.kvs;
     let report = |id| {
