@@ -69,6 +69,7 @@ async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
 async fn measure(api: &Api, node: String) -> anyhow::Result<NodeUsage> {
     let request = async {
         match api.request(&USAGE.at(node.as_str()), &()).await {
+            // COMPAT(0.5): those agents lack the route.
             Err(Error::NotFound(_)) => bail!("it runs an older release; run `skiff upgrade`"),
             response => Ok(response?),
         }
