@@ -42,7 +42,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let namespace = options.cluster.namespace.as_deref();
     let report = match fetch(&api, namespace.unwrap_or_default()).await {
-        Err(Error::Forbidden(_)) if namespace.is_none() => fetch(&api, &api.namespace).await,
+        // COMPAT(0.4): a denial by those servers arrives as `Unsupported`.
+        Err(Error::Forbidden(_) | Error::Unsupported(_)) if namespace.is_none() => fetch(&api, &api.namespace).await,
         other => other,
     };
     let Report { now_ms, mut incidents, .. } = report?;

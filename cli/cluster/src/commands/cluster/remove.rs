@@ -223,7 +223,13 @@ async fn connections(api: &Api, state: &State, name: &str) -> (Connections, Vec<
 /// The node's folders that its Compose services write to, and those that backups know of, which include those of
 /// stopped services and other `hostPath` volumes.
 async fn folders(api: &Api, cluster: &WhatIf, name: &str) -> anyhow::Result<BTreeSet<String>> {
-    let status = api.request(&skiff_routes::backup::STATUS, &()).await.context("listing the cluster's data")?;
+    let status = api.request(&skiff_routes::backup::STATUS, &()).await.if_supported();
+    let status = status.context("listing the cluster's data")?.unwrap_or_else(|| {
+        // COMPAT(0.1): those servers have no such list, and an upgrade needs the lost machine removed first.
+        eprintln!("warning: cannot tell whether stopped services have folders on {name}");
+        skiff_routes::backup::ClusterStatus::default()
+    });
+
     let recorded = status.data.into_iter().filter(|item| item.is_folder && item.node == name && !item.is_excluded);
     let mut paths: BTreeSet<_> = recorded.map(|folder| folder.name).collect();
 
