@@ -20,7 +20,7 @@ type Key = (String, String);
 #[derive(Debug, PartialEq)]
 pub struct Member {
     shared_networks: Vec<String>,
-    /// `None` if an earlier version of `skiff compose` has not recorded them.
+    /// COMPAT(0.3): that release's `skiff compose` did not record them.
     own_networks: Option<Vec<String>>,
     full_name: Option<String>,
     pub addresses: Vec<String>,

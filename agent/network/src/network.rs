@@ -359,7 +359,7 @@ impl Inner {
             config,
         };
 
-        // Devices created by an earlier version may still accept router advertisements.
+        // COMPAT(0.1): devices of format 1 may still accept router advertisements.
         links
             .iter()
             .filter(|link| pods::parse_label(link).is_some())

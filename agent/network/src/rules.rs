@@ -417,7 +417,7 @@ fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Cidr>> {
 /// The Service's `healthCheckNodePort` and its number of ready local endpoints.
 pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], local_node: &LocalNode) -> Option<(u16, usize)> {
     let spec = service.spec.as_ref().filter(|_| is_proxied(&service.metadata))?;
-    // Older servers accepted any port here. The range check stops a Service from claiming arbitrary host ports.
+    // COMPAT(0.1): format 1 stored any port here. The range check stops a Service from claiming arbitrary host ports.
     let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let candidates = endpoints.filter_map(|endpoint| candidate(endpoint, 0, local_node));

@@ -166,8 +166,8 @@ impl FamilyStack {
         let Dataplane::Kernel { nft, .. } = &mut self.dataplane else { return Ok(()) };
         match nft.commit("admit the running pods", batch) {
             Ok(()) => Ok(()),
-            // The table of version 0.1 lacks a set, and admits its pods without it. A rebuilt table would have no
-            // Services until a server responds.
+            // COMPAT(0.1): format 1's table lacks a set, and admits its pods without it. A rebuilt table would have
+            // no Services until a server responds.
             Err(error) if error.is_not_found() && nft.has_table(self.family, TABLE)? => {
                 tracing::debug!("keeping the nftables table of an earlier version: {error}");
                 Ok(())

@@ -107,7 +107,7 @@ impl Tunnel {
     }
 }
 
-/// The address to probe. A peer that reports no tunnels may be too old to have a tunnel address, and is never relayed.
+/// The address to probe. COMPAT(0.3): those peers report no tunnels, have no tunnel address and are never relayed.
 fn target(peer: &Peer) -> Option<IpAddr> {
     let pods = *peer.pod_cidrs.first()?;
     Some(if peer.reaches.is_some() { tunnel_address(pods) } else { inner_address(pods) })

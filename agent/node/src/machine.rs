@@ -215,7 +215,7 @@ impl Machine {
             labels[key] = json!(value);
         }
 
-        // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
+        // COMPAT(0.1): those agents set `FENCES`, with which those servers would move StatefulSet pods without a lease.
         let annotations = json!({
             FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true",
             SPLITS_PORTS: runtime_version(),
@@ -290,7 +290,7 @@ pub fn addresses(configured: &[IpAddr], servers: &[String]) -> anyhow::Result<Ve
 /// Locks the data directory, because two agents would conflict over the pods.
 pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     let path = dir.join("lock");
-    // Do not truncate: the data plane process interprets truncation as the start of a version 0.1 agent.
+    // COMPAT(0.1): do not truncate, which the data plane process interprets as the start of such an agent.
     let file = File::options().create(true).append(true).open(&path);
     let mut file = file.with_context(|| format!("opening {}", path.display()))?;
 

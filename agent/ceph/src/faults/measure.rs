@@ -19,8 +19,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS);
 const BLOCK_BYTES: usize = 4096;
-/// An OSD that an earlier release started defers writes below 64 KiB. `ceph.conf` explains why that is unsafe for an
-/// object that is deleted at once.
+/// COMPAT(0.3): an OSD that those agents started defers writes below 64 KiB. `ceph.conf` explains why that is unsafe
+/// for an object that is deleted at once.
 const OBJECT_BYTES: usize = 64 << 10;
 
 #[derive(Deserialize)]

@@ -57,8 +57,8 @@ struct Source<'i> {
 /// The backends of canary Ingresses by namespace, host and path. A default backend has no path.
 type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Source<'s>, &'s IngressBackend)>>;
 
-/// Restores the backends that servers hide from older agents. Hosts are never taken from the annotation, because an
-/// older server passes on whatever a user wrote there.
+/// Restores the backends that servers hide. COMPAT(0.1): those agents would serve them without their annotations. Hosts
+/// are never taken from the annotation, because those servers pass on whatever a user wrote there.
 fn restore_full_spec(ingress: &Ingress) -> Cow<'_, Ingress> {
     let full_spec = ingress.metadata.annotations.as_ref().and_then(|annotations| annotations.get(FULL_SPEC));
     let Some(full_spec) = full_spec.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {

@@ -1,6 +1,6 @@
 //! Debug requests to the data plane process: its tasks, its log level and its log.
 //!
-//! Each request has its own connection, so it never delays an update. An older process closes that connection.
+//! Each request has its own connection, so it never delays an update. COMPAT(0.2): those processes close it.
 
 use super::protocol;
 use anyhow::Context as _;

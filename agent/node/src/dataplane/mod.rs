@@ -187,7 +187,7 @@ impl DataPlane {
         (responses, [further, of_sites].concat(), report.tasks)
     }
 
-    /// The sites' counters, unless the process is not running or is older.
+    /// The sites' counters, unless the process is not running. COMPAT(0.4): those processes have none.
     pub(super) async fn sites(&self, reading: Reading) -> Option<sites::SiteCounts> {
         sites::query(self.0.link.dir(), reading).await
     }
@@ -199,7 +199,7 @@ impl DataPlane {
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
     }
 
-    /// The pods that fail the proxy's requests, and the process's failing tasks. An older process reports none.
+    /// The pods that fail the proxy's requests, and the failing tasks. COMPAT(0.3): those processes report none.
     pub(super) fn failures(&self) -> (Vec<FailingBackend>, Vec<FailingTask>) {
         let status = self.0.status.borrow();
         let json = status.as_ref().map(|status| &status.failures_json).filter(|json| !json.is_empty());

@@ -265,7 +265,7 @@ fn log_to_file(dir: &Path) {
     let _ = file.or_else(|_| File::create("/dev/null")).map(nix::unistd::dup2_stderr);
 }
 
-/// Watches the agent's lock file. Agents of version 0.1 truncate it when they start, and need this process's ports
+/// Watches the agent's lock file. COMPAT(0.1): those agents truncate it when they start, and need this process's ports
 /// after a rollback.
 fn watch_lock(dir: &Path) -> io::Result<AsyncFd<File>> {
     let path = std::ffi::CString::new(dir.join("lock").as_os_str().as_bytes())?;

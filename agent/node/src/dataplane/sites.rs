@@ -1,6 +1,6 @@
 //! Reads the sites' counters from the data plane process, for the history and for Prometheus.
 //!
-//! Each reading has its own connection, so the frequent status stays small. An older process closes that connection.
+//! Each reading has its own connection, so the frequent status stays small. COMPAT(0.4): those processes close it.
 
 use super::protocol;
 use anyhow::Context as _;

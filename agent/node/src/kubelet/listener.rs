@@ -121,7 +121,7 @@ impl Listener {
         }
     }
 
-    /// Returns false if the servers are of a version that issues no such certificates.
+    /// COMPAT(0.1): returns false with those servers, which issue no such certificates.
     async fn request(&self, node_cert: &CertPair) -> anyhow::Result<bool> {
         // The address of `--server` is last. A server's own node needs that one: no other signs for its address.
         let servers = self.link.addresses();

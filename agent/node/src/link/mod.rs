@@ -110,7 +110,7 @@ pub struct ConnectionAddresses {
     pub server: std::net::IpAddr,
     /// The address that was dialed instead.
     pub gateway: Option<std::net::IpAddr>,
-    /// This node's, as the server sees it. An older server does not say.
+    /// This node's, as the server sees it. COMPAT(0.3): those servers omit it.
     pub source: Option<std::net::IpAddr>,
 }
 

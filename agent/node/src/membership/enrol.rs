@@ -109,7 +109,8 @@ pub async fn renew(dir: &Path, node: &str, server: &str, trust: &Trust) -> anyho
     Ok(CertPair { certificate, key })
 }
 
-/// Requests a certificate for the kubelet API at `addresses`, for the node's key. An older server returns none.
+/// Requests a certificate for the kubelet API at `addresses`, for the node's key. COMPAT(0.1): those servers return
+/// none.
 pub async fn serving_certificate(
     channel: tonic::transport::Channel,
     node: &str,

@@ -202,7 +202,7 @@ async fn witnesses(link: &Link, names: &[String]) -> Option<usize> {
     loop {
         match requests.join_next().await? {
             Ok(Ok(Ok(response))) => return Some(response.into_inner().names.len()),
-            // An older server without this call.
+            // COMPAT(0.1): servers of format 1 lack this call.
             Ok(Ok(Err(status))) if status.code() == tonic::Code::Unimplemented => return Some(0),
             _ => {}
         }

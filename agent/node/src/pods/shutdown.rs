@@ -53,7 +53,7 @@ pub fn is_agent_running(data_dir: &Path) -> bool {
     connect(data_dir).is_ok()
 }
 
-/// Sends a debug request to the agent of this data directory, and blocks. An older agent returns no reports.
+/// Sends a debug request to the agent of this data directory, and blocks. COMPAT(0.2): those agents return no reports.
 pub fn process_reports(data_dir: &Path, request: &DebugRequest) -> anyhow::Result<Vec<ProcessReport>> {
     let mut agent = connect(data_dir).with_context(|| format!("connecting to the agent of {}", data_dir.display()))?;
     agent.set_read_timeout(Some(DEBUG_TIMEOUT))?;

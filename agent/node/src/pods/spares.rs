@@ -10,7 +10,7 @@ use skiff_failover::pod_moves::{MOVE, Move, Stage};
 use std::time::{Duration, Instant};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
-/// No response comes without a leader, or from one of an older release. It allows for an election.
+/// No response comes without a leader. It allows for an election. COMPAT(0.3): those leaders never respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -17,7 +17,7 @@ impl PodActor {
         let state = sandbox.state();
         let may_have_lease = match state.lease {
             Some(lease) => lease.armed,
-            // Older agents leased all StatefulSet pods, including those started without a lease.
+            // COMPAT(0.1): those agents leased all StatefulSet pods, including those started without a lease.
             None => {
                 let mut owners = self.pod().metadata.owner_references.iter().flatten();
                 state.synced && (sandbox.spec().leased || owners.any(|owner| owner.kind == "StatefulSet"))

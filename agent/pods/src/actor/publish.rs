@@ -82,7 +82,7 @@ impl PodActor {
         self.saved = Some(record.observed);
     }
 
-    /// Shows an adopted pod's logs to collectors. An older release may have started it.
+    /// Shows an adopted pod's logs to collectors. COMPAT(0.1): those agents did not.
     pub(super) fn publish_logs(&self) {
         for (name, observed) in &self.observed.containers {
             if self.paths.log(name, observed.attempt).exists() {
@@ -186,8 +186,8 @@ fn is_transient(pod: &Pod, sandbox: &Sandbox, previous: &PodStatus, status: &Pod
         || (pod.metadata.deletion_timestamp.is_some() && without_generation(previous) == without_generation(status))
 }
 
-/// Keeps the ID `skiff://UID/NAME-ATTEMPT` of a container that an older release started, because clients take a new ID
-/// for a restart.
+/// COMPAT(0.1): keeps the ID `skiff://UID/NAME-ATTEMPT` of a container that those agents started, because clients take
+/// a new ID for a restart.
 fn keep_old_ids(status: &mut PodStatus, reported: &PodStatus) {
     let previous = reported.container_statuses.iter().chain(&reported.init_container_statuses).flatten();
     for old_id in previous.filter_map(|container| container.container_id.as_ref()) {

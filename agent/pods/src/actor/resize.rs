@@ -25,7 +25,7 @@ impl PodActor {
             self.observed.given = requested_resources(self.pod());
         }
         if self.observed.in_force.is_empty() {
-            // Records of earlier releases have no pod-level resources.
+            // COMPAT(0.1): that release's records have no pod-level resources.
             self.observed.given.extend(
                 pod_level(&self.current.pod).map(|pod_resources_spec| (POD.to_owned(), pod_resources_spec.clone())),
             );
@@ -33,7 +33,7 @@ impl PodActor {
         }
 
         for (name, observed) in &mut self.observed.containers {
-            // An earlier agent that did not record this did not support resize.
+            // COMPAT(0.1): agents of format 1 neither recorded this nor supported resize.
             if observed.resources.is_none() {
                 observed.resources = self.observed.given.get(name).cloned();
             }

@@ -215,7 +215,7 @@ impl LocalFolders {
         Ok(self.is_missing(&record)?.then_some(record.folder))
     }
 
-    /// `is_mounted` is whether a running pod writes to it. An older release may have started that without a record.
+    /// `is_mounted` is whether a running pod writes to it. COMPAT(0.3): those agents started it without a record.
     pub fn state(&self, folder: &Folder, is_mounted: bool) -> io::Result<State> {
         if is_mounted && self.read(&folder.id())?.is_none() {
             self.accept(folder)?;

@@ -29,7 +29,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a terminating pod may take beyond its grace period before its successor starts without its files.
 const TEARDOWN_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A leader of an older release never lists a pod.
+/// COMPAT(0.4): those leaders never list a pod.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// In a pod's directory: the UID under which the ledger knew it before.
 const PREDECESSOR_FILE: &str = ".predecessor";

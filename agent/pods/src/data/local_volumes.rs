@@ -52,7 +52,7 @@ impl LocalVolumes {
         LocalVolumes { dir: dir.to_owned(), records: dir.with_file_name("volume-records") }
     }
 
-    /// Records the volumes that are present, which an older release or a restore may have created.
+    /// Records the volumes that are present, which a restore may have created. COMPAT(0.2): those agents recorded none.
     pub(crate) fn record_existing(&self) -> Result<(), LocalVolumeError> {
         let _turn = RECORDING.lock();
         self.check_disk()?;

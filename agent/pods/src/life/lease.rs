@@ -156,8 +156,8 @@ impl LeaseHolder {
         let mut sent_deadline_ms = 0;
         loop {
             let (intent, deadline_ms) = self.snapshot();
-            // An older helper kills where it should freeze, and its lease cannot be released and armed again. Its pod
-            // is not fenced until it is recreated.
+            // COMPAT(0.1): those helpers kill where they should freeze, and cannot release a lease and arm it again.
+            // Their pods are not fenced until they are recreated.
             let intent =
                 if is_old_helper && matches!(intent, LeaseIntent::Hold { .. }) { LeaseIntent::Release } else { intent };
 

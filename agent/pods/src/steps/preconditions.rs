@@ -93,7 +93,7 @@ async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow
         return Ok(());
     }
 
-    // The leader of an older release lists no paths.
+    // COMPAT(0.3): those leaders list no paths.
     let written = skiff_compose_proto::folders::written_by(pod);
     let mount_paths = written.iter().filter(|mount| !mount.is_excluded).map(|mount| mount.path.clone());
     let paths = mount_paths.chain(used_paths(namespace, state));

@@ -81,7 +81,7 @@ impl VarLog {
             return Ok(());
         }
 
-        // The pod is from an older release. Its helper rotates by path, so the move has to be atomic.
+        // COMPAT(0.1): the pod is from that release. Its helper rotates by path, so the move has to be atomic.
         let _ = fs::remove_file(&shared);
         symlink(&shared, &shared)?;
         renameat2(AT_FDCWD, log_dir, AT_FDCWD, &shared, RenameFlags::RENAME_EXCHANGE).or_else(|_| {
