@@ -9,8 +9,8 @@ use std::path::Path;
 /// The group and other permission bits.
 const OTHERS: u32 = 0o077;
 
-/// Creates a directory with mode 0700, and its missing parents. Permissions that an older version left open are
-/// restricted with a warning.
+/// Creates a directory with mode 0700, and its missing parents. Open permissions are restricted with a warning.
+/// COMPAT(0.1): format 1 left them open.
 ///
 /// # Errors
 /// Fails if it cannot be created or changed, or is not a directory.

@@ -49,7 +49,7 @@ pub struct PodSpec {
     pub class: String,
     /// Pod-level limits.
     pub resources: Resources,
-    /// Set by agents before 0.2.0: the helper starts no container before it has a lease.
+    /// COMPAT(0.1): set by those agents. The helper starts no container before it has a lease.
     pub leased: bool,
     /// Opaque caller data, returned by `recover`.
     pub labels: std::collections::BTreeMap<String, String>,
@@ -364,7 +364,7 @@ pub struct PodState {
     pub containers: Vec<ContainerState>,
     /// The helper killed the containers because the lease expired, and starts no more.
     pub fenced: bool,
-    /// None from helpers before 0.2.0, which can neither freeze nor drop a lease.
+    /// COMPAT(0.1): `None` from those helpers, which can neither freeze nor drop a lease.
     #[serde(default)]
     pub lease: Option<LeaseState>,
     /// The helper no longer responds, so the pod has terminated.

@@ -45,16 +45,16 @@ pub enum Request {
     Hold,
     /// Let the containers run until CLOCK_BOOTTIME reaches this many milliseconds, or a later deadline set earlier.
     /// They are then frozen, or killed permanently without `freeze`. Frozen containers resume on a renewal with
-    /// `freeze`, and are killed on one without. Helpers before 0.2.0 always kill.
+    /// `freeze`, and are killed on one without. COMPAT(0.1): those helpers always kill.
     Lease {
         deadline_boottime_ms: u64,
         #[serde(default)]
         freeze: bool,
     },
-    /// Let the containers run without a lease. Helpers before 0.2.0 do not know this request.
+    /// Let the containers run without a lease. COMPAT(0.1): those helpers do not know this request.
     Release,
-    /// Move the deadline of an existing lease, and resume frozen containers. It arms no lease. Older helpers do
-    /// not know this request.
+    /// Move the deadline of an existing lease, and resume frozen containers. It arms no lease. COMPAT(0.2): those
+    /// helpers do not know this request.
     ExtendLease { deadline_boottime_ms: u64 },
 }
 
@@ -70,7 +70,7 @@ pub struct StartRequest {
     pub dir: String,
     /// cgroup directories, already created and with limits set.
     pub cgroup: crate::cgroup::Cgroup,
-    /// The image's `VOLUME` paths. Older helpers leave them in the writable layer.
+    /// The image's `VOLUME` paths. COMPAT(0.1): those helpers leave them in the writable layer.
     #[serde(default)]
     pub image_volumes: Vec<String>,
 }

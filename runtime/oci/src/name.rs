@@ -83,7 +83,7 @@ impl ImageName {
         Ok(ImageName { registry: registry.to_owned(), repository, tag, digest })
     }
 
-    /// The name without `library/`, under which earlier releases stored `docker.io/nginx`.
+    /// The name without `library/`. COMPAT(0.1): that release stored `docker.io/nginx` under it.
     pub fn without_library(&self) -> Option<ImageName> {
         let short_name = self.repository.strip_prefix("library/").filter(|short_name| !short_name.contains('/'))?;
         (self.registry == DEFAULT_REGISTRY).then(|| ImageName { repository: short_name.into(), ..self.clone() })

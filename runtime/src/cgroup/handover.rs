@@ -1,7 +1,6 @@
-//! cgroup upgrade workaround: lets systemd restart a unit whose cgroup still holds pods started by a release before
-//! 0.2.
+//! COMPAT(0.1): lets systemd restart a unit whose cgroup still holds that release's pods.
 //!
-//! Those releases created pods below the unit's cgroup and enabled controllers in it. cgroup v2 then rejects any new
+//! That release created pods below the unit's cgroup and enabled controllers in it. cgroup v2 then rejects any new
 //! process in that cgroup, including the restarted service. The pods cannot be moved: a cgroup cannot be renamed, and
 //! their helpers and device filters are bound to the old directories.
 //!

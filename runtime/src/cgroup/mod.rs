@@ -4,7 +4,7 @@
 //! elsewhere in the hierarchy. v2 is used if it has the cpu, memory and pids controllers; otherwise each controller's
 //! v1 hierarchy gets a directory of the same name.
 //!
-//! `layout` decides where the tree is. `handover` lets a systemd unit restart while it holds pods of an older release.
+//! `layout` decides where the tree is. `handover` lets a systemd unit restart while it holds pods of release 0.1.
 
 pub mod handover;
 mod layout;
@@ -167,7 +167,7 @@ impl Cgroup {
                 // With `rsvd.max`, a program fails when it maps pages instead of getting a signal when it touches them.
                 for file in ["max", "rsvd.max"] {
                     let written = set(&format!("hugetlb.{}.{file}", page_name(*page_bytes)), bytes.to_string());
-                    // Pods created by an earlier version lack these files and were allocated no huge pages.
+                    // COMPAT(0.1): pods of format 1 lack these files and were allocated no huge pages.
                     if *bytes > 0 {
                         written?;
                     }

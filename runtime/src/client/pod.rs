@@ -393,7 +393,7 @@ impl Pod {
         Connection::request(&id, dir, &request, &[]).await?.reply().await.map(drop)
     }
 
-    /// Lets the containers run without a lease. A helper from before 0.2.0 cannot be given one again.
+    /// Lets the containers run without a lease. COMPAT(0.1): those helpers cannot be given one again.
     pub async fn release_lease(&self) -> Result<()> {
         const CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
         self.synced().await;
@@ -464,7 +464,7 @@ impl Pod {
             .find(|name| name != apparmor::PERMISSIVE)
     }
 
-    /// False if the helper is too old to apply AppArmor profiles.
+    /// COMPAT(0.1): helpers of format 1 apply no AppArmor profiles.
     pub fn supports_apparmor(&self) -> bool {
         self.shared.config.knows_apparmor
     }

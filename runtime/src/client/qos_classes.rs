@@ -30,14 +30,15 @@ pub(super) struct QosClasses {
     shares: Mutex<BTreeMap<String, BTreeMap<String, u64>>>,
 }
 
-/// Releases up to 0.5.0 created pods beside the helpers.
+/// COMPAT(0.5): those agents created pods beside the helpers.
 fn has_pods_beside_helpers(root: &Cgroup) -> bool {
     let parents = [root.clone(), root.child("besteffort"), root.child("burstable")];
     parents.iter().flat_map(Cgroup::child_names).any(|name| name.starts_with(POD_PREFIX))
 }
 
 impl QosClasses {
-    /// Running pods cannot move, and weights compare only among siblings. So new pods join those of an earlier release.
+    /// COMPAT(0.5): new pods join that release's, because running pods cannot move and weights compare only among
+    /// siblings.
     pub fn open(root: &Cgroup) -> Result<QosClasses> {
         let is_separate = !has_pods_beside_helpers(root);
         let parent = if is_separate { root.child("pods") } else { root.clone() };

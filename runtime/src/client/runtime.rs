@@ -100,7 +100,7 @@ impl Runtime {
         &self.inner.cgroup
     }
 
-    /// The cgroup that holds all pods and nothing else. `None` if pods of 0.5.0 or earlier ran when it was opened.
+    /// The cgroup that holds all pods and nothing else. COMPAT(0.5): `None` if that release's pods ran at startup.
     pub fn pods_cgroup(&self) -> Option<&Cgroup> {
         self.inner.classes.separate_parent()
     }
@@ -238,7 +238,7 @@ impl Runtime {
 
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
         let _ = config.cgroup.freeze(false);
-        // Earlier versions set it on the pod.
+        // COMPAT(0.2): those agents set it on the pod.
         if let Err(error) = config.cgroup.set_oom_group(false) {
             tracing::warn!(pod = %config.spec.name, "an OOM kill may stop all of the pod's containers: {error}");
         }

@@ -26,13 +26,13 @@ pub struct HelperConfig {
     pub cgroup: Cgroup,
     /// The cgroup of all helpers.
     pub helper_cgroup: Cgroup,
-    /// False for an older helper, which would ignore a container's custom seccomp profile.
+    /// COMPAT(0.1): false for helpers of format 1, which would ignore a container's custom seccomp profile.
     #[serde(default)]
     pub knows_profiles: bool,
-    /// False for an older helper, which would ignore a container's AppArmor profile and devices.
+    /// COMPAT(0.1): false for helpers of format 1, which would ignore a container's AppArmor profile and devices.
     #[serde(default)]
     pub knows_apparmor: bool,
-    /// False for an older helper, which would ignore a container's hooks.
+    /// COMPAT(0.2): false for those helpers, which would ignore a container's hooks.
     #[serde(default)]
     pub knows_hooks: bool,
 }

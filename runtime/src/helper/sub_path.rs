@@ -20,7 +20,7 @@ pub fn resolve(volume: &Path, root: &impl AsRawFd, sub_path: &Path) -> io::Resul
         return Ok(inside.to_owned());
     }
 
-    // Earlier releases took the volume for the link's root and created the target there, so it may hold data.
+    // COMPAT(0.4): those helpers took the volume for the link's root and created the target there, so it may hold data.
     match sys::open_in_root(root.as_raw_fd(), sub_path, OFlag::O_PATH) {
         Ok(_) => Ok(sub_path.to_owned()),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(format!(

@@ -39,7 +39,7 @@ pub struct ImageRecord {
     /// Execution parameters.
     pub config: ImageConfig,
     /// Access rules by the repository (`docker.io/library/nginx`) that it was pulled from. An unlisted repository is
-    /// unrestricted: the image was imported, or pulled by an older version.
+    /// unrestricted: the image was imported. COMPAT(0.1): format 1 listed none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled: BTreeMap<String, PullAccess>,
     /// Its architecture, where that is not this machine's.
@@ -214,8 +214,8 @@ pub struct IndexFile {
     pub is_guarded: bool,
 }
 
-/// The architecture of a placeholder record that stops a release of data format 1, which would delete images of format
-/// 2.
+/// COMPAT(0.1): the architecture of a placeholder record that stops a release of data format 1, which would delete
+/// images of format 2.
 ///
 /// That release has no version check, but fails to start if it cannot parse the index. The record is written as an
 /// array of its ten fields, and format 1 accepts only eight. Release 0.1 of format 2 reads it as an unnamed image and
