@@ -1,7 +1,7 @@
 //! The cluster ID in gRPC metadata, which distinguishes clusters that share a CA.
 //!
 //! A restore or a recovery keeps all certificates and gives the store a new ID. A server adds its ID to every response,
-//! also to a rejection, and rejects a request that names another. Releases before 0.3 do neither.
+//! also to a rejection, and rejects a request that names another. COMPAT(0.2): those servers do neither.
 
 use crate::grpc;
 use skiff_proto::fleet as pb;
@@ -19,7 +19,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a server reports about its cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerCluster {
-    /// `None` from an older release.
+    /// COMPAT(0.2): those servers omit it.
     pub id: Option<String>,
     pub has_quorum: bool,
 }

@@ -20,8 +20,8 @@ crate::message_error! {
 pub const FAILOVER: &str = "skiff.dev/failover";
 /// The value of [`FAILOVER`] by which a replica with a writable `hostPath` accepts a spare.
 pub const SPARE: &str = "spare";
-/// The annotation of a silent Node, which gets no new lease. It is not a condition because a 0.2 server would drop that
-/// with the node's next report, and only the leader may remove it.
+/// The annotation of a silent Node, which gets no new lease. Only the leader may remove it. COMPAT(0.2): those servers
+/// would drop a condition with the node's next report.
 pub const LEASE_WITHHELD: &str = "skiff.dev/lease-withheld";
 /// The value of [`LEASE_WITHHELD`] once replicated storage no longer extends the node's leases either.
 pub const REVOKED: &str = "revoked";
@@ -35,7 +35,7 @@ pub const LEASED: &str = "skiff.dev/Leased";
 pub const SPARE_FOR: &str = "skiff.dev/spare-for";
 /// The annotation of a Node whose agent arms a lease on request.
 pub const LEASES: &str = "skiff.dev/leases";
-/// The annotation of a Node whose agent, from before 0.2.0, leases every StatefulSet pod and every pod with a
+/// COMPAT(0.1): the Node annotation of those agents, which lease every StatefulSet pod and every pod with a
 /// single-writer volume.
 pub const FENCES: &str = "skiff.dev/fences";
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// The pod condition whose message is the [`PortSet`] that other machines can connect to. A pod has it before it is
-/// Ready, so its absence means that the ports are unknown, as with an older agent.
+/// Ready, so its absence means that the ports are unknown. COMPAT(0.4): those agents never set it.
 pub const LISTENING: &str = "skiff.dev/Listening";
 /// Annotation of a pod or a Compose service's Deployment. With `false`, a Ready pod serves whatever its ports.
 pub const AWAIT_PORTS: &str = "skiff.dev/await-ports";

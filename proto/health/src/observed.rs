@@ -34,7 +34,7 @@ pub struct NodeHealth {
     pub full_proxy: Vec<FullProxy>,
     /// The nodes whose pod addresses do not respond to this one.
     pub unreachable: Vec<String>,
-    /// `None` from an older agent.
+    /// COMPAT(0.3): those agents omit it.
     pub placement: Option<Placement>,
     pub failing_tasks: Vec<FailingTask>,
     pub busy_processes: Vec<BusyProcess>,

@@ -30,7 +30,7 @@ pub struct Placement {
 pub struct End<'a> {
     pub name: &'a str,
     pub is_server: bool,
-    /// `None` from an older agent.
+    /// COMPAT(0.3): those agents omit it.
     pub placement: Option<&'a Placement>,
 }
 

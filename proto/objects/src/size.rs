@@ -97,8 +97,8 @@ impl Size {
     }
 }
 
-/// Rejects an object past a limit. An earlier release may have stored one: it can still be changed, but it cannot grow
-/// past that limit.
+/// Rejects an object past a limit. COMPAT(0.1): that release may have stored one, which can still be changed but cannot
+/// grow past that limit.
 pub fn check(object: &Value, old: Option<&Value>) -> Result<(), TooLarge> {
     if !Size::at_most(object).is_too_large() {
         return Ok(());
@@ -112,7 +112,7 @@ pub fn check(object: &Value, old: Option<&Value>) -> Result<(), TooLarge> {
 /// The depth to which [`parse_stored`] reads.
 const READ_DEPTH_MAX: usize = 256;
 
-/// Parses stored JSON, also where an earlier release stored it deeper than `serde_json` reads.
+/// Parses stored JSON. COMPAT(0.1): that release may have stored it deeper than `serde_json` reads.
 ///
 /// Objects and lists below 256 levels are returned empty, so that the object can still be listed, repaired by a patch
 /// and deleted.

@@ -1,13 +1,13 @@
 //! The annotations in which controllers keep state on objects that users manage.
 //!
 //! OpenTofu and Terraform treat every annotation outside `kubernetes.io` as drift, so these are inside that domain.
-//! Most had a key in `skiff.dev` before, which backups and older servers still have.
+//! COMPAT(0.3): those servers and their backups have most of them under a legacy key in `skiff.dev`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_json::Value;
 use skiff_types::meta;
 
-/// One piece of state, by its two keys. Writing it removes the legacy key, so where both exist, an older server has
+/// One piece of state, by its two keys. Writing it removes the legacy key, so where both exist, a 0.3 server has
 /// written the legacy one last, and that one counts.
 #[derive(Clone, Copy, Debug)]
 pub struct StateAnnotation {

@@ -34,7 +34,7 @@ pub struct VirtualIpStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Reach {
-    /// No other node can try, or the server runs an older release.
+    /// No other node can try. COMPAT(0.4): those servers test no address.
     #[default]
     Untested,
     Unreached,

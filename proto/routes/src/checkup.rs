@@ -47,7 +47,7 @@ pub struct NodeDiagnostics {
     pub faults: Vec<String>,
     /// The node's clock at response time, in Unix milliseconds.
     pub now_ms: i64,
-    /// `None` from an older agent.
+    /// COMPAT(0.3): those agents omit it.
     #[serde(default)]
     pub placement: Option<Placement>,
 }
@@ -86,7 +86,7 @@ pub struct ProbeResult {
     pub pods: String,
     /// The failure, its likely cause and the fix. `None` if all probes pass.
     pub fault: Option<String>,
-    /// The peer's pod address responded to nothing. Older agents do not say.
+    /// The peer's pod address responded to nothing. COMPAT(0.4): those agents omit it.
     #[serde(default)]
     pub is_silent: bool,
 }

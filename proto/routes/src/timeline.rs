@@ -109,7 +109,7 @@ pub struct Workload {
     pub replicas: u32,
     /// Over all its pods, in the order of [`Step`].
     pub phases: Vec<Phase>,
-    /// [`Step::Fence`] and [`Step::Attach`]. They are apart because older builds cannot decode a list with them.
+    /// [`Step::Fence`] and [`Step::Attach`]. COMPAT(0.2): that release cannot decode `phases` with them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub storage_phases: Vec<Phase>,
     /// Why its new pods do not work, or did not when they were removed.

@@ -49,8 +49,8 @@ pub const GATEWAY_CONTROLLER: &str = "skiff.dev/gateway";
 pub enum Part {
     Listeners(Vec<Listener>),
     Route(Route),
-    /// The listeners of a Gateway with its own addresses, on which nothing else is served. This variant and the next
-    /// are separate so that an older node ignores them, instead of serving them on the nodes' addresses.
+    /// The listeners of a Gateway with its own addresses, on which nothing else is served. COMPAT(0.4): this variant
+    /// and the next are separate so that those agents ignore them, instead of serving them on the nodes' addresses.
     DedicatedListeners {
         /// `NAMESPACE/NAME`.
         gateway: String,

@@ -24,5 +24,5 @@ pub const IPV6_PORTS: &str = "skiff.dev/ipv6-ports";
 pub const IPV6_PORTS_MAX: usize = 128;
 
 /// Node annotation of an agent that serves single ports of a Service, and only its own node's Gateways. Its value is
-/// the agent's `containerRuntimeVersion`, because an older agent leaves the annotation in place after a rollback.
+/// the agent's `containerRuntimeVersion`. COMPAT(0.5): those agents leave the annotation in place after a rollback.
 pub const SPLITS_PORTS: &str = "skiff.dev/splits-ports";

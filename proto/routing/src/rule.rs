@@ -180,7 +180,7 @@ pub struct ProxyOptions {
     pub answer_timeout: Duration,
     /// Timeout for the entire response, regardless of activity.
     pub whole_timeout: Option<Duration>,
-    /// How long a request may wait for the replacement of a pod. Earlier servers do not send it.
+    /// How long a request may wait for the replacement of a pod. COMPAT(0.3): those servers omit it.
     #[serde(default = "default_hold_timeout")]
     pub hold_timeout: Duration,
     #[serde(default, skip_serializing_if = "SiteCheck::is_default")]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 /// The prefix of the image of a deleted volume.
 pub const DELETED: &str = "skiff-deleted-";
-/// The prefix of an image in the trash. Earlier releases take it for a user's volume, and keep it.
+/// The prefix of an image in the trash. COMPAT(0.3): that release takes it for a user's volume, and keeps it.
 pub const TRASH: &str = "skiff-trash-";
 /// The prefix of the images and snapshots that a node uses for a backup or a clone.
 pub const TEMPORARY: &str = "skiff-temporary-";

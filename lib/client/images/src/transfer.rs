@@ -73,7 +73,7 @@ pub async fn fetch_unpacked(
     let store = &if record.is_private { store.private_to(&record.namespace) } else { store.clone() };
     let write_guard = store.writing();
     let architecture = store.architecture();
-    // An older server reports an index without identifying the manifest blob, so all blobs are fetched.
+    // COMPAT(0.1): servers of format 1 do not identify the manifest blob, so all blobs are fetched.
     let lists_manifest = record.blobs.contains(&record.manifest);
     let manifest_request = request(record, architecture, |blob| {
         !lists_manifest || blob.as_str() == record.manifest || blob.as_str() == record.digest

@@ -1,7 +1,7 @@
 //! The tar archive of a volume in a backup file.
 //!
 //! It has the first pass under `data`, the entry `removed`, the changes of the second pass, and the entry `attributes`.
-//! Releases before 0.3 neither write nor use the last one.
+//! COMPAT(0.2): that release neither writes nor uses the last one.
 //!
 //! A [packed](Entry::packed) file is not under `data`. Further entries named `attributes` create and write it.
 

@@ -162,7 +162,7 @@ fn atom(rest: &mut &str) -> Option<Atom> {
     })
 }
 
-/// Reads `0`, `12` or `101` (octal), `x41` or `x{41}`. Earlier releases also accepted `u0041`.
+/// Reads `0`, `12` or `101` (octal), `x41` or `x{41}`. COMPAT(0.1): that release also accepted `u0041`.
 fn numeric_escape(rest: &mut &str) -> Option<u32> {
     let text = *rest;
     let octal = text.bytes().take(3).take_while(|byte| (b'0'..=b'7').contains(byte)).count();

@@ -348,7 +348,7 @@ pub(crate) fn stateful_set_update(errors: &mut Errors, new: &Value, old: &Value)
         let mut spec = meta::map_at(object, &["spec"]).cloned().unwrap_or_default();
         spec.retain(|key, _| !MUTABLE_FIELDS.contains(&key.as_str()));
         for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten() {
-            // Earlier releases stored both fields.
+            // COMPAT(0.1): that release stored both fields.
             crate::defaults::storage::pair_data_sources(claim);
         }
         spec

@@ -21,8 +21,8 @@ pub static BUCKET: Route<(), Vec<Stored>> = Route::get("/skiff/admin/backup/buck
 
 /// Streams a file in the backup folder of a server. Any server forwards the request.
 ///
-/// The status is 410 for a missing file, because 404 means an older release. It is 400 for a path that leaves the
-/// folder or has a symbolic link.
+/// The status is 400 for a path that leaves the folder or has a symbolic link, and 410 for a missing file.
+/// COMPAT(0.4): those servers lack the route, and return 404.
 pub static STORED_FILE: Route<FileRange, Stream, String> = Route::query("/skiff/admin/backup/file/{server}");
 /// Lists the files below a folder, within the same limits. A missing folder is empty, and hidden files are omitted.
 pub static STORED_FOLDER: Route<Folder, Vec<FolderEntry>, String> = Route::query("/skiff/admin/backup/folder/{server}");

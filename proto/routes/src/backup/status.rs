@@ -110,7 +110,7 @@ pub struct Export {
 #[serde(rename_all = "camelCase", default)]
 pub struct ServerStatus {
     pub server: String,
-    /// `None` from an older release, which also lacks `failure`, `failed_copies` and `copies`.
+    /// COMPAT(0.3): those servers omit it, and also `failure`, `failed_copies` and `copies`.
     pub scope: Option<Scope>,
     /// When the newest scheduled backup was taken.
     pub last: Option<Timestamp>,

@@ -224,7 +224,7 @@ fn size(text: &str) -> Parsed<u64> {
     Ok(if bytes == 0 { u64::MAX } else { bytes })
 }
 
-/// Skiff's own annotations take precedence. The second name of each pair is an alias from earlier releases.
+/// Skiff's own annotations take precedence. COMPAT(0.1): the second name of each pair is that release's.
 fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOptions {
     let defaults = ProxyOptions::default();
     let [timeout, old_timeout] =
