@@ -52,7 +52,7 @@ pub fn all(kubectl: &Kubectl<'_>, outside: &ExternalClient) -> anyhow::Result<()
     let response = wait_for_response(first, "http://guard.example:8081/v1", "x-forwarded-port: 8443")?;
     ensure!(response.contains("access-control-allow-origin: https://a.example"), "{response}");
     wait_for_response(first, "http://guard.example:8081/v1/x", "there is no rule")?;
-    wait_for_response(outside.nodes[1], "http://guard.example:8081/v1", "there is no rule")?;
+    wait_for_response(outside.nodes[1], "http://guard.example:8081/v1", "curl: (7)")?;
     wait_for_response(first, "https://guard.example:8443/", "curl: (")?;
     wait_for_response(first, "https://guard.example:8444/", "|Origin: https://a.example")?;
 

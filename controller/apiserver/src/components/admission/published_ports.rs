@@ -25,15 +25,16 @@ pub async fn check(admission: &mut Admission<'_>, service: &Value) -> Result<(),
     }
 
     let name = meta::name(service);
-    let taken = (port_check.0)(call.key_namespace(), name, added.into_iter().collect()).await?;
-    if let Some(port) = taken.iter().find(|port| port.is_of_program && call.user.is_in(GROUP)) {
+    let mut taken = (port_check.0)(call.key_namespace(), name, added.into_iter().collect()).await?;
+
+    // For any other holder, the Service waits, and its status and events say so.
+    taken.retain(|port| port.is_of_program);
+    if let Some(port) = taken.first().filter(|_| call.user.is_in(GROUP)) {
         return Err(admission.forbidden(name, &format!("{}; choose another port", port.message)));
     }
 
     for port in taken.iter().take(WARNINGS_MAX) {
-        let consequence =
-            if port.is_of_program { "which loses it to this Service" } else { "so the Service waits for it" };
-        admission.call.warn(format!("{}, {consequence}", port.message));
+        admission.call.warn(format!("{}, which loses it to this Service", port.message));
     }
     Ok(())
 }
