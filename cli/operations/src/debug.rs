@@ -2,10 +2,9 @@
 
 use crate::admin;
 use crate::timeout::within;
-use anyhow::anyhow;
 use serde::Serialize;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, Error};
+use skiff_client::Api;
 use skiff_health::{Problem, observed};
 use skiff_routes::debug::{DebugRequest, LIST, MachineReport, ProcessReport, QUERY};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::timeout::within;
 use anyhow::anyhow;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, Error};
+use skiff_client::Api;
 use skiff_console::table::{Column, Table};
 use skiff_health::planned::Running;
 use skiff_health::text::duration;

@@ -8,6 +8,7 @@ use skiff_base::quorum::Voter;
 use skiff_health::probe::Outcome;
 use skiff_health::{Problem, Severity, Subject, SubjectKind};
 use skiff_json::{Value, json};
+use skiff_routes::agent::RebootStatus;
 use skiff_routes::operations::{DrainRequest, Line, Plan, Request, Start, State, UpgradeRequest};
 use skiff_routes::reboot::{self, Run, Selection, Step};
 use skiff_view::{Key, Resource, View};

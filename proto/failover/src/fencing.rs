@@ -11,7 +11,7 @@
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use std::collections::BTreeSet;
 
-crate::message_error! {
+skiff_types::message_error! {
     /// A failover policy that is not known.
     InvalidFailover
 }

@@ -2,7 +2,7 @@
 
 use crate::network::placement::is_foreign;
 use crate::serve::Serve as _;
-use axum::{Json, Router, routing::post};
+use axum::{Json, Router};
 use futures_util::future::join_all;
 use rustls::AlertDescription::AccessDenied;
 use rustls::client::verify_server_name;

@@ -105,7 +105,7 @@ impl ContainerStarter {
         if let Err(StartError::Config(message) | StartError::Unsupported(message) | StartError::Run { message, .. }) =
             &started
         {
-            self.ctx.event(&self.pod, Some(&container.name), true, "Failed", messages::state_event(&message)).await;
+            self.ctx.event(&self.pod, Some(&container.name), true, "Failed", messages::state_event(message)).await;
         }
         started
     }

@@ -1,6 +1,5 @@
 //! `skiff history`: prints the past requests of sites, and the past usage of workloads, machines and Skiff.
 
-use anyhow::bail;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_base::escape::Escape as _;

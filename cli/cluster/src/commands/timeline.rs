@@ -4,7 +4,7 @@ use anyhow::bail;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, Error, Status};
+use skiff_client::{Api, Error};
 use skiff_console::print::JsonArgs;
 use skiff_console::table::{Column, Table};
 use skiff_console::units::precise_duration;

@@ -1,8 +1,8 @@
 //! `skiff token-key`: rotation of the key that signs service account tokens.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use skiff_client::kinds::{ResourceExt as _, Secret};
-use skiff_client::{Api, ResultExt as _, Selector};
+use skiff_client::{Api, Selector};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::print::print_text;
 use skiff_json::json;

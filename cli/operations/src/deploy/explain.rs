@@ -26,7 +26,7 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
 
         for previous in ["", "true"] {
             if let Ok(Ok(log)) = timeout(TIMEOUT, log_tail(api, &target.namespace, problem, previous)).await
-                && has_lines(&log, problem)
+                && has_lines(&log, &problem.pod, &problem.container)
             {
                 lines.push(format!("  last log lines of pod {}/{}:", target.namespace, problem.pod));
                 lines.extend(log.lines().map(|line| format!("    {line}")));
@@ -38,8 +38,8 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
 }
 
 /// A node may report a missing log in the body, after the server has sent the status 200.
-fn has_lines(log: &str, problem: &Problem) -> bool {
-    let missing = StreamError::NoLog { pod: problem.pod.clone(), container: problem.container.clone() };
+fn has_lines(log: &str, pod: &str, container: &str) -> bool {
+    let missing = StreamError::NoLog { pod: pod.into(), container: container.into() };
 
     // The message for the previous run ends with this one.
     !log.is_empty() && !log.trim_end().ends_with(&missing.to_string())
@@ -77,9 +77,9 @@ mod tests {
             StreamError::NoLog { pod: "web".into(), container: "app".into() },
             StreamError::NoPreviousLog { pod: "web".into(), container: "app".into() },
         ] {
-            assert!(!has_lines(&format!("{error}\n")), "{error}");
+            assert!(!has_lines(&format!("{error}\n"), "web", "app"), "{error}");
         }
-        assert!(!has_lines(""));
-        assert!(has_lines("listening\n"));
+        assert!(!has_lines("", "web", "app"));
+        assert!(has_lines("listening\n", "web", "app"));
     }
 }

@@ -83,7 +83,8 @@ pub fn list(machine: Leaving<'_>, voters: &[Voter], holdings: &Holdings, view: &
         let volume = volume.metadata.name.as_deref().unwrap_or_default();
         losses.push(format!("{name} has the ONLY COPY of the PersistentVolume {volume}; move its data first"));
     }
-    if !movable.is_empty() && !(machine.is_drainable && machine.moves_volumes) {
+    let are_moved = machine.is_drainable && machine.moves_volumes;
+    if !movable.is_empty() && !are_moved {
         let fix = if machine.is_drainable {
             "pass --move-volumes"
         } else {

@@ -1,7 +1,6 @@
 //! Finds the states in which a rollout cannot finish, each with the time that it gets to resolve itself.
 
 use super::rollout::{Rollout, awaited_ports, condition, final_exit_code, is_true, statuses};
-use skiff_compose_proto::annotations;
 use skiff_failover::listening::{AWAIT_PORTS, LISTENING};
 use skiff_json::Value;
 use skiff_objects::messages;

@@ -3,10 +3,9 @@
 use crate::ServerState;
 use crate::messaging::router::Router;
 use crate::messaging::{relay, tunnel};
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use futures_util::{StreamExt as _, stream};
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_api::status::Status;
 use skiff_daemon::debug;
 use skiff_routes::MachineKind;

@@ -191,9 +191,9 @@ pub(super) async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::R
 
 /// Leaves out the folders of nodes that do not respond.
 async fn query_nodes(server: &ServerState, records: &Records) -> BTreeMap<String, State> {
-    let mut by_node: BTreeMap<&str, Vec<&Folder>> = BTreeMap::new();
+    let mut by_node: BTreeMap<&str, Vec<Folder>> = BTreeMap::new();
     for tracked in records.values().filter(|tracked| !tracked.services.is_empty()) {
-        by_node.entry(&tracked.folder.node).or_default().push(&tracked.folder);
+        by_node.entry(&tracked.folder.node).or_default().push(tracked.folder.clone());
     }
 
     let mut queries = Vec::new();

@@ -4,8 +4,6 @@
 use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::Context as _;
-use axum::body::Body;
-use serde::Deserialize;
 use skiff_api::status::Status;
 use skiff_routes::agent::{ReachedServers, SERVERS};
 use skiff_store::{KeyRange, RangeRequest};

@@ -1,6 +1,5 @@
 //! The thread on which a server takes a backup.
 
-use crate::ServerState;
 use crate::state::features::Backups;
 use anyhow::Context as _;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ pub(super) fn in_background<T: Send + 'static>(
 /// Runs brief work with files outside the runtime's threads, which a hung disk would hold.
 pub(super) fn on_disk<T: Send + 'static>(
     server: &Arc<Backups>,
-    work: impl FnOnce(&ServerState) -> anyhow::Result<T> + Send + 'static,
+    work: impl FnOnce(&Backups) -> anyhow::Result<T> + Send + 'static,
 ) -> impl Future<Output = anyhow::Result<T>> {
     let server = server.clone();
     let (done, result) = tokio::sync::oneshot::channel();

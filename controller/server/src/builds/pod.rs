@@ -4,7 +4,6 @@ use super::manifest::{self, LABEL, PRIORITY_CLASS};
 use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use axum::body::Body;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, Select, UserInfo};
 use skiff_json::Value;

@@ -1,7 +1,6 @@
 //! Triggers revalidation of client certificates when a Node or server is removed or the CA changes. Connections with an
 //! invalid certificate are then closed; new requests are always checked individually.
 
-use crate::ServerState;
 use crate::state::features::Credentials;
 use skiff_daemon::tasks::TaskResult;
 use skiff_view::Changes;

@@ -1,7 +1,7 @@
 //! Admin API for the encryption-at-rest keys: status, rotation, and deletion of old keys.
 
+use super::plan_txn;
 use super::rewrite::{self, EncryptionCounts};
-use super::{ServerState, plan_txn};
 use crate::ServerState;
 use crate::messaging::router::Router;
 use crate::state::key_records::{self, KeyPlan, KeyRecords};

@@ -1,11 +1,10 @@
 //! Reads one node's part of a merged log. A failure becomes a record, and a follower resumes after its last line.
 
 use crate::messaging::tunnel;
-use axum::body::{Body, BodyDataStream};
+use axum::body::BodyDataStream;
 use bytes::{Buf as _, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Request, StatusCode};
+use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use skiff_apiserver::ApiServer;
 use skiff_logs::{Event, Follow, NodeQuery, Record};

@@ -12,14 +12,13 @@ use skiff_routes::agent::kubelet::NETWORK;
 use skiff_routes::checkup::NodeNetwork;
 use skiff_view::Key;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 const NODES_AT_ONCE: usize = 64;
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-pub async fn of(server: &Arc<Maintenance>, name: &str, is_running_server: bool) -> Result<Holdings> {
+pub async fn of(server: &Maintenance, name: &str, is_running_server: bool) -> Result<Holdings> {
     let mut holdings = Holdings { folders: backup::folders_on(server, name).await?, ..Holdings::default() };
 
     if !server.view.read().storage_machines().is_empty() {

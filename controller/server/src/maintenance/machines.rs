@@ -3,9 +3,9 @@
 use crate::ServerState;
 use crate::messaging::{relay, tunnel};
 use anyhow::{Context as _, Result, ensure};
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use futures_util::{StreamExt as _, stream};
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_routes::Route;
 use skiff_routes::agent::{REBOOT, REBOOT_STATUS, RebootStatus};
 use skiff_routes::capabilities::Capabilities;

@@ -14,7 +14,6 @@ use skiff_maintenance::{Needs, Observations, World};
 use skiff_routes::reboot::PROBE;
 use skiff_view::Key;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The current or next opening. `None` if the cluster has no window.
@@ -37,7 +36,7 @@ pub fn from_memory(server: &Maintenance) -> Observations {
     }
 }
 
-pub async fn add(server: &Arc<Maintenance>, needs: Needs, seen: &mut Observations) -> Result<()> {
+pub async fn add(server: &Maintenance, needs: Needs, seen: &mut Observations) -> Result<()> {
     if needs.other_work {
         seen.is_upgrade_locked = claims::is_upgrade_locked(server).await?;
         seen.changing_storage = storage::changing_machines(server).await;

@@ -43,7 +43,7 @@ pub(crate) async fn run(leader: Leader<Maintenance>) -> TaskResult {
 
 /// Returns the pause before the next round.
 async fn round(leader: &Leader<Maintenance>, results: &mut BTreeMap<u64, Results>) -> Result<Option<Duration>> {
-    let server = &leader.server;
+    let server = &*leader.server;
     let last_results = std::mem::take(results);
     let stored = Stored::read(server).await?;
 

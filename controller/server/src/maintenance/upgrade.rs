@@ -7,7 +7,7 @@ use crate::operations::stored::Stored;
 use crate::state::features::Maintenance;
 use crate::{ServerState, storage};
 use axum::body::Body;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_api::status::Status;
 use skiff_daemon::upgrade;
 use skiff_json::Value;

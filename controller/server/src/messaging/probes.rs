@@ -3,9 +3,7 @@
 use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, ensure};
-use axum::body::{Body, to_bytes};
-use http::Request;
-use http::header::{CONTENT_TYPE, HOST};
+use axum::body::to_bytes;
 use skiff_health::probe::{Outcome, Probe, TIMEOUT};
 use skiff_routes::agent::PROBES;
 use std::collections::BTreeMap;

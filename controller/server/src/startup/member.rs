@@ -10,14 +10,11 @@ use crate::state::peer_pem;
 use crate::{Options, ServerFiles, ServerState};
 use anyhow::Context as _;
 use skiff_apiserver::{EncryptionAtRest, FRONT_PROXY_KEY, ObjectStore, ServiceCidr, feed};
-use skiff_fleet::traffic::Traffic;
 use skiff_fleet::{FailureDetector, Heartbeats, ObjectLoader, Publisher};
 use skiff_identity::{ReloadableCert, SERVER_NAME, Subject};
-use skiff_routes::backup::ServerStatus;
 use skiff_store::{PeerTls, Store};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// As in kube-apiserver. Without it, a quiet server would hold the history of its last busy time for ever.
 const HISTORY_AGE: std::time::Duration = std::time::Duration::from_secs(300);

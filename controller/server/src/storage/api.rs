@@ -68,7 +68,7 @@ async fn change(server: &Arc<ReplicatedStorage>, user: &str, request: Request) -
     let lines = describe(&next);
     if current.as_ref() != Some(&next) {
         let activity = Activity::new(Kind::StorageChange, &unsettled(&next));
-        claims::exclusively(server, activity, user, stored::store(&client, next, version.as_deref())).await?;
+        claims::exclusively(&server.server, activity, user, stored::store(&client, next, version.as_deref())).await?;
     }
     Ok(lines)
 }

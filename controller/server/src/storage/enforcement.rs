@@ -5,7 +5,6 @@ use crate::ServerState;
 use futures_util::future::join_all;
 use skiff_apiserver::Client;
 use skiff_daemon::tasks::TaskResult;
-use skiff_json::json;
 use skiff_routes::agent::storage::{AVOID, TAKE_OUT};
 use skiff_storage::exclusion::{Exclusion, Scope};
 use std::net::IpAddr;

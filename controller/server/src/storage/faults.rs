@@ -12,10 +12,9 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_json::json;
 use skiff_routes::agent::storage::MEASURE;
 use skiff_storage::exclusion::Exclusion;
-use skiff_storage::measured::{MeasureRequest, Measurement, TIMEOUT_MS};
+use skiff_storage::measured::{MeasureRequest, TIMEOUT_MS};
 use skiff_storage::spec::{COPIES, Membership, Phase, Spec};
 use skiff_storage_controller::faults::{ClockOffset, Decision, Detector, Machine, Report, Round};
 use std::collections::BTreeMap;
@@ -68,7 +67,7 @@ pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
 }
 
 struct Watcher<'l> {
-    leader: &'l Leader,
+    leader: &'l Leader<ReplicatedStorage>,
     client: Client,
     excluded: &'l watch::Sender<Option<Exclusion>>,
     /// The node whose monitor no client may use.

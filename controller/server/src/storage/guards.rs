@@ -12,7 +12,6 @@ use skiff_apiserver::{Client, DeleteOptions, PatchType, Select, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_routes::agent::storage::OBSERVE;
-use skiff_storage::observed::CephState;
 use skiff_storage::replicated::DRIVER;
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status};

@@ -3,7 +3,7 @@
 use super::exclusions;
 use crate::ServerState;
 use crate::volumes::node;
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use futures_util::future::{join_all, select_ok};
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;

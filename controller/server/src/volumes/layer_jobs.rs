@@ -1,10 +1,8 @@
 //! Carries a Compose service's files outside volumes from one node to another. Every job can be repeated.
 
-use super::node::{self, OlderRelease, while_alive};
+use super::node::{self, OlderRelease};
 use crate::state::Leader;
 use anyhow::{Context as _, anyhow, ensure};
-use axum::body::Body;
-use http::Request;
 use skiff_apiserver::{Client, DeleteOptions, UserInfo};
 use skiff_compose_proto::kept_files::{Found, LayerId, Step};
 use skiff_reconcile::moves::destinations;

@@ -2,8 +2,8 @@
 //! the store, and the nodes' states come from heartbeats.
 
 use super::{ClusterCa, REPORTS, STEP};
+use crate::ServerState;
 use crate::state::ca_rotation::{Rotation, Step, waiting};
-use crate::state::features::Credentials;
 use skiff_apiserver::ObjectStore;
 use skiff_fleet::{Heartbeats, NodeApiError};
 use skiff_identity::Ca;
@@ -31,7 +31,7 @@ fn store_error(error: impl std::fmt::Display) -> NodeApiError {
 }
 
 impl RotationHandler {
-    pub(crate) fn of(server: &Credentials) -> RotationHandler {
+    pub(crate) fn of(server: &ServerState) -> RotationHandler {
         RotationHandler {
             store: server.objects.clone(),
             view: server.view.clone(),
