@@ -286,7 +286,9 @@ def test_image_commands_ask_for_the_upgrade_of_an_old_server(bench, tmp_path):
 
     for kubeconfig in (cluster.kubeconfig, tmp_path / "ci"):
         for words in (["ls"], ["import", archive(tmp_path, "web:1", 1)]):
-            assert "0.4.0, so upgrade first" in skiff(cluster, "image", *words, kubeconfig=kubeconfig, check=False).stderr
+            assert (
+                "0.4.0, so upgrade first" in skiff(cluster, "image", *words, kubeconfig=kubeconfig, check=False).stderr
+            )
 
 
 @pytest.mark.long

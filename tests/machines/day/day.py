@@ -13,7 +13,7 @@ from day.machines import Production
 from day.observations import Action, Observations, Period
 from day.visitors import REGULARS, UPLOADS, upload_record
 from day.watcher import Watcher
-from harness.bench import Bench, CommandFailed
+from harness.bench import BINARY, Bench, CommandFailed
 
 
 @dataclass(frozen=True)
@@ -28,9 +28,9 @@ class Event:
 
 
 class Day:
-    def __init__(self, bench: Bench, seed: int, has_spare: bool = False) -> None:
+    def __init__(self, bench: Bench, seed: int, has_spare: bool = False, binary: str = BINARY) -> None:
         self.seen = Observations()
-        self.production = Production(bench, has_spare)
+        self.production = Production(bench, has_spare, binary)
         self.shop = Shop(self.production)
         self.blog = Blog(self.production)
         self.notes = Notes(self.production)

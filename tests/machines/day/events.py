@@ -132,6 +132,17 @@ def restart_server(name: str) -> Event:
     return Event(f"restart of {name}", run, frozenset({f"{name}/server"}), _RESTART_PROBLEMS)
 
 
+def upgrade(name: str, binary: str) -> Event:
+    def run(day: Day) -> None:
+        cluster = day.production.cluster
+        cluster.wait_until_upgradable()
+        output = cluster.skiff("upgrade", "--binary", binary, timeout=1200).stdout
+        assert output.startswith("upgraded 3 of 3 machines"), output
+
+    restarts = {f"{server}/{role}" for server in ("s1", "s2", "s3") for role in ("server", "proxy")}
+    return Event(name, run, frozenset(restarts), _RESTART_PROBLEMS)
+
+
 DEPLOY_NOTES = Event("deploy of notes", _deploy_notes, frozenset({"notes/web", "notes/office", "notes/worker"}))
 MIGRATE_SHOP = Event("deploy of the shop with a migration", _migrate_shop, frozenset({"shop/web", "shop/worker"}))
 RECONFIGURE_BLOG = Event("deploy of the blog", _reconfigure_blog, frozenset({"blog/wordpress"}))

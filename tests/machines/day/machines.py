@@ -15,14 +15,16 @@ SPARE = "a1"
 class Production:
     """A cluster as its owner sets it up before the first deploy. Every name of the zone leads to all servers."""
 
-    def __init__(self, bench: Bench, has_spare: bool) -> None:
+    def __init__(self, bench: Bench, has_spare: bool, binary: str) -> None:
         self.bench = bench
         enter = bench.after_halt.enter_context
         dns = enter(Bind(*on(bench)))
         ca = enter(Pebble(*on(bench), f"{GATEWAY}:53"))
         self.ca_file = ca.root()
 
-        self.cluster = InstalledCluster(bench, agents=int(has_spare), server_flags=ca.flags, kind=SmallMachine)
+        self.cluster = InstalledCluster(
+            bench, agents=int(has_spare), server_flags=ca.flags, kind=SmallMachine, binary=binary
+        )
         self.servers: list[SmallMachine] = self.cluster.servers
         capacities = [node["status"]["capacity"] for node in self.cluster.get("/api/v1/nodes")["items"]]
         assert {(one["cpu"], one["memory"]) for one in capacities} == {("1", "2Gi")}, capacities

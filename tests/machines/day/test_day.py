@@ -1,22 +1,24 @@
 """Three small servers run real applications for visitors who behave like people, and nobody notices Skiff."""
 
 import os
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
-from day import hogs, judge, report, schedule
+from day import events, hogs, judge, report, schedule
 from day.day import Day, Event
-from harness.bench import Bench
+from harness.bench import BINARY, Bench
+from harness.tools import require_variable
 
 SEED = int(os.environ.get("SKIFF_DAY_SEED", "1"))
 SECONDS = int(os.environ.get("SKIFF_DAY_SECONDS", "3600"))
 HOG_NAMES = os.environ.get("SKIFF_DAY_HOGS", " ".join(hog.name for hog in hogs.HOGS)).split()
 
 
-def check_day(day: Day, events: Iterable[Event], folder: Path) -> None:
-    seen = day.live(events)
+def check_day(day: Day, happenings: Iterable[Event], folder: Path) -> None:
+    seen = day.live(happenings)
     print("", *report.figures(seen), sep="\n")
 
     timeline = folder / "timeline.log"
@@ -37,3 +39,25 @@ def test_a_long_day(bench: Bench, tmp_path: Path) -> None:
     by_name = {hog.name: hog for hog in hogs.HOGS}
     faults = [by_name[name] for name in HOG_NAMES]
     check_day(Day(bench, SEED, has_spare=bool(faults)), schedule.long_day(SEED, SECONDS, faults), tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_the_previous_release_upgrades_and_rolls_back_among_visitors(bench: Bench) -> None:
+    """The proxy of 0.5.0 fails requests on an ordinary day, so those count only while this release runs everywhere."""
+    previous = shutil.copy(require_variable("SKIFF_RELEASE_0_5"), bench.dir / "previous")
+    pause = events.business_as_usual(10)
+    upgraded = [events.DEPLOY_NOTES, events.BACK_UP]
+    happenings = [pause, events.upgrade("upgrade", BINARY), pause, *upgraded]
+    happenings += [events.upgrade("rollback", previous), pause, events.MIGRATE_SHOP, events.BACK_UP]
+
+    seen = Day(bench, SEED, binary=previous).live(happenings)
+    print("", *judge.requests(seen), sep="\n")
+
+    checks = (judge.events, judge.writes, judge.restarts, judge.database_logs)
+    assert [fault for check in checks for fault in check(seen)] == []
+
+    start = seen.actions[2].period.end
+    end = seen.actions[2 + len(upgraded)].period.end
+    meanwhile = [request for request in seen.requests if start <= request.period.start and request.period.end <= end]
+    assert meanwhile and [request for request in meanwhile if request.error] == []

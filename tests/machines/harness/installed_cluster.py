@@ -11,18 +11,18 @@ from harness.systemd_machine import SystemdMachine
 class InstalledCluster(Cluster):
     """Servers s1, s2, ... and agents a1, a2, ..., with IMAGE imported. Clients talk to s1."""
 
-    def __init__(self, bench, servers=3, agents=0, server_flags=(), kind=SystemdMachine):
+    def __init__(self, bench, servers=3, agents=0, server_flags=(), kind=SystemdMachine, binary=BINARY):
         self.bench = bench
         self.servers = [bench.boot(f"s{n + 1}", kind) for n in range(servers)]
         self.agents = [bench.boot(f"a{n + 1}", kind) for n in range(agents)]
         self.machines = self.servers + self.agents
 
         first = self.servers[0]
-        first.skiff("install", "server", *server_flags)
+        first.run(binary, "install", "server", *server_flags)
         self._load_credentials()
         for machine in self.machines[1:]:
             created = first.skiff("token", "create", *(["--server"] if machine in self.servers else []))
-            machine.skiff("install", *re.search(r"skiff install (.*)", created.stderr)[1].split())
+            machine.run(binary, "install", *re.search(r"skiff install (.*)", created.stderr)[1].split())
 
         self.wait_for_nodes()
         first.skiff("image", "import", bench.image())
