@@ -119,8 +119,8 @@ fn a_change_to_the_api_rules_rebuilds_thirteen_crates_at_most() {
     assert!(rebuilt.contains("apiserver") && rebuilt.len() - of_cli.skip(1).count() <= 13, "{rebuilt:?}");
 }
 
-/// The libraries under `controller/`, `lib/` and `runtime/` that the client may use. They decide, or read a format, and run no
-/// server, node or container.
+/// The libraries under `controller/`, `lib/` and `runtime/` that the client may use. They decide, or read a format, and
+/// run no server, node or container.
 const PORTABLE: [&str; 16] = [
     "backup",
     "base",

@@ -107,6 +107,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/server/src/state/mod.rs", &["clusters", "cluster"]),
     ("lib/client/src/kubeconfig/", &[]),
     ("lib/client/src/api.rs", &["as-groups", "as-user-extra"]),
+    ("lib/client/src/capabilities.rs", &["gitVersion"]),
     ("lib/client/src/join.rs", &["expiration"]),
     ("runtime/oci/src/auth/credential_helper.rs", &["credHelpers", "credsStore"]),
     ("runtime/oci/src/registry/distribution.rs", &["errors"]),

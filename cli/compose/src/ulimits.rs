@@ -1,4 +1,5 @@
-//! Converts `ulimits` to the annotation that [nodes apply](skiff_compose_proto::ulimits), within what Pod Security allows.
+//! Converts `ulimits` to the annotation that [nodes apply](skiff_compose_proto::ulimits), within what Pod Security
+//! allows.
 
 use crate::fields::Fields;
 use crate::output::{Context, Draft, push};

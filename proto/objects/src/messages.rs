@@ -73,11 +73,10 @@ impl Denial<'_> {
     /// Only the start of the cause counts, because the rest may quote a user's text. A policy or a webhook chooses its
     /// status code.
     pub fn of(code: u16, message: &str) -> Option<Denial<'_>> {
-        if is_from_webhook(message) {
+        let cause = message.split_once("forbidden: ").map_or(message, |(_, cause)| cause);
+        if is_from_webhook(message) || is_from_webhook(cause) {
             return Some(Denial::Webhook);
         }
-
-        let cause = message.split_once("forbidden: ").map_or(message, |(_, cause)| cause);
         if let Some(quoted) = cause.strip_prefix(FROM_POLICY) {
             return quoted.split_once('\'').map(|(name, _)| Denial::Policy(name));
         }

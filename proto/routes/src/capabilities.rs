@@ -3,24 +3,13 @@
 //! Everything that [`Release::PREVIOUS`] offered needs no capability. A name stays for as long as a supported client
 //! or server may ask for it.
 
+pub use crate::route::Capability;
 use crate::{Right, Route};
 use serde::{Deserialize, Serialize};
 use skiff_base::version::{Release, version};
 use std::collections::BTreeSet;
 
 pub static GET: Route<(), Capabilities> = Route::get("/skiff/capabilities").needs(Right::Authenticated);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Capability {
-    /// [`crate::claims::CHECK`].
-    PortTable,
-    /// [`crate::operations::DrainRequest::force`].
-    ForcedDrain,
-    /// One of a newer release.
-    #[serde(other)]
-    Unknown,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

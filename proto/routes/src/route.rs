@@ -1,6 +1,5 @@
 //! The declaration of a route.
 
-use crate::capabilities::Capability;
 use crate::path::{self, Parameters};
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
@@ -47,6 +46,19 @@ pub enum Right {
     /// The permissions depend on the query, so the handler checks them and filters its response.
     PerQuery,
     Authenticated,
+}
+
+/// Something that a server can do, and one of the previous release cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Capability {
+    /// [`crate::claims::CHECK`].
+    PortTable,
+    /// [`crate::operations::DrainRequest::force`].
+    ForcedDrain,
+    /// One of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The encoding of a route's request.

@@ -1,5 +1,5 @@
-//! The ports in the status of a pod without a readiness probe ([`skiff_failover::listening`]). The node measures them, and
-//! sends them to the pod's actor.
+//! The ports in the status of a pod without a readiness probe ([`skiff_failover::listening`]). The node measures them,
+//! and sends them to the pod's actor.
 
 use crate::life::restart::is_sidecar;
 use crate::spec::critical::is_static;

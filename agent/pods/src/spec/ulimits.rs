@@ -1,4 +1,5 @@
-//! Grants the [resource limits](skiff_compose_proto::ulimits) of a container, as far as its privileges and the node allow.
+//! Grants the [resource limits](skiff_compose_proto::ulimits) of a container, as far as its privileges and the node
+//! allow.
 
 use crate::spec::docker;
 use k8s_openapi::api::core::v1::{Container, Pod};

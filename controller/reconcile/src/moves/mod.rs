@@ -1,7 +1,7 @@
 //! Planned moves of pods, for drains, shutdowns and rebalancing (`docs/decisions/0060-replacement-first.md`).
 //!
-//! A pod is asked to move with an annotation ([`skiff_failover::pod_moves`]). The ReplicaSet controller starts the spare
-//! of a pod that may run twice, and the `moves` controller handles all other pods.
+//! A pod is asked to move with an annotation ([`skiff_failover::pod_moves`]). The ReplicaSet controller starts the
+//! spare of a pod that may run twice, and the `moves` controller handles all other pods.
 
 mod controller;
 mod departure;
