@@ -498,7 +498,10 @@ impl Server {
         match packet.error {
             Some(error) => self.reply(connection, Reply::Failed(error), Vec::new()),
             None => {
-                let master = exec.master.take();
+                // While a copy is open, a client that leaves does not hang up the terminal. The program would die of
+                // that before its supervisor has killed the session, whose jobs would pass to the first process.
+                let copy = exec.master.as_ref().and_then(|master| master.try_clone().ok());
+                let master = std::mem::replace(&mut exec.master, copy);
                 self.reply(connection, Reply::Started { pid }, master.into_iter().collect());
             }
         }
