@@ -32,6 +32,7 @@ use std::time::Duration;
 /// How long a machine may be unhealthy before the upgrade starts, as after an interrupted one.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_WITH_UPGRADE: Release = Release(0, 2, 0);
+const NEEDS_ADMINISTRATOR: &str = "only a cluster administrator can upgrade the cluster";
 const UP_TO_DATE: &str = "every machine already runs this binary\n";
 
 pub struct Request {
@@ -155,9 +156,9 @@ async fn list_servers(api: &Api) -> anyhow::Result<(String, Vec<Machine>)> {
         Err(Error::Unsupported(_)) if api.capabilities().await?.release() < Some(FIRST_WITH_UPGRADE) => {
             bail!("the server at {}: {}", api.host(), machine::UNSUPPORTED)
         }
-        Err(Error::Unsupported(_) | Error::Forbidden(_)) => {
-            bail!("only a cluster administrator can upgrade the cluster")
-        }
+        // Every release since then has the route, so the old server has denied it.
+        Err(Error::Unsupported(_)) => bail!(NEEDS_ADMINISTRATOR),
+        Err(error @ Error::Forbidden(_)) => return Err(anyhow!(error).context(NEEDS_ADMINISTRATOR)),
         listed => listed?,
     };
     Ok((
