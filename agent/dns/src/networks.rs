@@ -6,7 +6,7 @@
 
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
-use skiff_types::compose::{ADDRESSES, FULL_NAME, JOINED_WITH, NETWORKS, OWN_NETWORKS, RESOLVERS};
+use skiff_compose_proto::annotations::{ADDRESSES, FULL_NAME, JOINED_WITH, NETWORKS, OWN_NETWORKS, RESOLVERS};
 use std::sync::Arc;
 
 /// Bounds each list of a Service, and the joins of a namespace that one query follows.
@@ -20,7 +20,7 @@ type Key = (String, String);
 #[derive(Debug, PartialEq)]
 pub struct Member {
     shared_networks: Vec<String>,
-    /// `None` if an earlier version of `skiff compose` has not recorded them.
+    /// COMPAT(0.3): that release's `skiff compose` did not record them.
     own_networks: Option<Vec<String>>,
     full_name: Option<String>,
     pub addresses: Vec<String>,

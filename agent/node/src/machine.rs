@@ -3,17 +3,17 @@
 use super::Options;
 use anyhow::Context as _;
 use jiff::Timestamp;
+use skiff_compose_proto::annotations::COMPOSE_NAMES;
+use skiff_compose_proto::ulimits::APPLIES_ULIMITS;
 use skiff_daemon::address::address_towards;
+use skiff_failover::fencing::{FENCES, LEASES};
 use skiff_json::{Value, json};
 use skiff_objects::ingress::PORTS;
+use skiff_objects::node_labels::is_restricted;
+use skiff_objects::taints::ADMITS_UNDER_PRESSURE;
 use skiff_pods::{NodeCapacity, Pressure};
-use skiff_types::compose::COMPOSE_NAMES;
-use skiff_types::fencing::{FENCES, LEASES};
-use skiff_types::node_labels::is_restricted;
-use skiff_types::ports::SPLITS_PORTS;
+use skiff_routing::ports::SPLITS_PORTS;
 use skiff_types::quantity::{Format, Quantity};
-use skiff_types::taints::ADMITS_UNDER_PRESSURE;
-use skiff_types::ulimits::APPLIES_ULIMITS;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::IpAddr;
@@ -100,12 +100,12 @@ impl NodeState {
         let common =
             common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
         let (reason, message) = if self.is_reboot_requested {
-            (skiff_types::pod_moves::REBOOT, "the node's pods start again after its reboot")
+            (skiff_failover::pod_moves::REBOOT, "the node's pods start again after its reboot")
         } else {
             ("Shutdown", "the node's replicas run until their spares serve")
         };
         let shutting_down = self.is_shutting_down.then(|| Condition {
-            kind: skiff_types::pod_moves::SHUTTING_DOWN,
+            kind: skiff_failover::pod_moves::SHUTTING_DOWN,
             status: true,
             reason,
             message: message.into(),
@@ -215,7 +215,7 @@ impl Machine {
             labels[key] = json!(value);
         }
 
-        // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
+        // COMPAT(0.1): those agents set `FENCES`, with which those servers would move StatefulSet pods without a lease.
         let annotations = json!({
             FENCES: null, LEASES: "true", PORTS: self.ingress_ports, COMPOSE_NAMES: "true", APPLIES_ULIMITS: "true",
             SPLITS_PORTS: runtime_version(),
@@ -290,7 +290,7 @@ pub fn addresses(configured: &[IpAddr], servers: &[String]) -> anyhow::Result<Ve
 /// Locks the data directory, because two agents would conflict over the pods.
 pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     let path = dir.join("lock");
-    // Do not truncate: the data plane process interprets truncation as the start of a version 0.1 agent.
+    // COMPAT(0.1): do not truncate, which the data plane process interprets as the start of such an agent.
     let file = File::options().create(true).append(true).open(&path);
     let mut file = file.with_context(|| format!("opening {}", path.display()))?;
 

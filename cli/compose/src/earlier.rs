@@ -1,10 +1,10 @@
-//! Keeps the files that a service saw under a release without records, whose `down` left only PVCs and the namespace.
+//! COMPAT(0.2): keeps the files that a service saw before records existed, when `down` left only PVCs and namespaces.
 
 use crate::claims;
 use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, Folder};
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::Value;
-use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
 

@@ -13,10 +13,10 @@ use crate::recovery::{Before, Shortfall};
 use crate::step::{Note, Step};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_failover::pod_moves::{Cause, Stage};
+use skiff_failover::suspicion;
 use skiff_reconcile::moves::files::{Files, files};
 use skiff_reconcile::moves::{Workload, request, share_a_volume, tolerates_cordon};
-use skiff_types::pod_moves::{Cause, Stage};
-use skiff_types::suspicion;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,7 +168,7 @@ impl Drain {
             return step.wait(pod, hold.predicate());
         }
 
-        let is_reboot = matches!(self.disruption, Disruption::Reboot { .. });
+        let is_reboot = matches!(self.disruption, Disruption::Reboot);
         match &cost.fate {
             Fate::WithNode | Fate::Waits(_) | Fate::Ends | Fate::Blocks(_) => {}
             Fate::Terminating if is_reboot && !self.is_patient => {}

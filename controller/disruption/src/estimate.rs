@@ -12,9 +12,9 @@ use crate::start::{Charged, StartChecks, quota_rejection};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_base::quorum::Quorum;
+use skiff_failover::pod_moves::Stage;
 use skiff_reconcile::moves::files::{Files, files};
 use skiff_reconcile::moves::{pull, request, share_a_volume};
-use skiff_types::pod_moves::Stage;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub fn cost(view: &View, question: &Question<'_>) -> Cost {
     let pods = estimate.pod_costs();
     let Sandbox { view: mut after, crowded, .. } = estimate.sandbox;
     let key = Key::new("", question.node);
-    if let (Disruption::Reboot { .. }, Some(node)) = (question.disruption, view.nodes.get(&key)) {
+    if let (Disruption::Reboot, Some(node)) = (question.disruption, view.nodes.get(&key)) {
         after.suppose_node(&key, node.clone());
     }
 

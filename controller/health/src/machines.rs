@@ -4,13 +4,13 @@ use crate::findings::{Findings, REDACTED, ago};
 use crate::observations::{Contact, Observations};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use skiff_failover::suspicion;
 use skiff_health::observed::BypassedDenial;
 use skiff_health::shortage::{Consumer, Lack};
 use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Severity, Subject};
 use skiff_objects::ingress;
 use skiff_types::plural::count;
-use skiff_types::suspicion;
 use skiff_view::claims::is_excluded_from_storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(crate) fn evaluate<'o>(seen: &'o Observations, findings: &mut Findings<'_>) 
 
 fn absence(seen: &Observations, name: &str, node: &Node) -> Option<(Absence, Timestamp)> {
     let missed = seen.nodes.get(name).map_or(Duration::ZERO, |node| node.absence);
-    let limit = suspicion::timeout_of(node).and_then(Result::ok).unwrap_or_default().max(SILENCE);
+    let limit = suspicion::timeout(node, SILENCE).max(SILENCE);
     let is_heard_by_none = seen.server_reports().all(|(_, server)| server.silent_nodes.iter().any(|node| node == name));
 
     // Without a quorum, the condition may be outdated.

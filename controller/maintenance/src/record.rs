@@ -2,12 +2,12 @@
 //! each with a default.
 
 use crate::exclusion::{Activity, Kind};
+use crate::procedures::{Procedure, has_lasted};
 use crate::reboot::Reboot;
 use crate::removal::Departure;
 use crate::window::Unattended;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_procedures::{Procedure, has_lasted};
 use skiff_routes::operations::{Line, RENEW_INTERVAL, Request, State};
 use skiff_routes::reboot::{Run, Step, Stop};
 use std::collections::BTreeMap;
@@ -136,7 +136,7 @@ impl Record {
         })
     }
 
-    /// Takes the run from the key that earlier releases read and write too.
+    /// COMPAT(0.4): takes the run from the key that those releases read and write too.
     pub fn adopt(&mut self, run: Run) {
         let started = run.started;
         match self.reboot_mut().filter(|reboot| reboot.run.started == started) {

@@ -3,16 +3,17 @@
 
 use crate::ServerState;
 use crate::messaging::router::{Call, Router};
+use crate::messaging::tunnel;
+use crate::state::features::PortClaims;
 use anyhow::{Context as _, ensure};
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use http::Request;
-use http::header::HOST;
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Permission, PermissionCheck, PortCheck, TakenPort};
 use skiff_reconcile::new_sites;
 use skiff_reconcile::ports::requests::{Occupancy, Requester, Sockets, Verdict};
 use skiff_reconcile::ports::{Holder, PortConflict};
+use skiff_routes::agent::kubelet::LISTENERS;
 use skiff_routes::claims::{CHECK, Claims, Conflict, Conflicts, PortClaim};
 use skiff_view::View;
 use std::collections::BTreeMap;
@@ -27,11 +28,11 @@ const LISTING_BYTES_MAX: usize = 4 << 20;
 /// Each costs an authorization.
 const NAMED_NAMESPACES_MAX: usize = 32;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<PortClaims>) {
     router.json(&CHECK, check);
 }
 
-async fn check(call: Call<Claims, String>) -> Result<Conflicts, Status> {
+async fn check(call: Call<PortClaims, Claims, String>) -> Result<Conflicts, Status> {
     let Call { server, parameters: namespace, request: claims, may, .. } = call;
     if !may(permission("create", "services", &namespace)).await {
         let reason = format!("it requires permission to create Services in the namespace {namespace:?}");
@@ -93,7 +94,7 @@ impl Naming {
 }
 
 /// The hook of admission.
-pub(crate) fn port_check(server: &Arc<ServerState>) -> PortCheck {
+pub(crate) fn port_check(server: &Arc<PortClaims>) -> PortCheck {
     let server = server.clone();
     PortCheck(Arc::new(move |namespace, service, ports| {
         taken_ports(server.clone(), namespace.to_owned(), service.to_owned(), ports).boxed()
@@ -101,7 +102,7 @@ pub(crate) fn port_check(server: &Arc<ServerState>) -> PortCheck {
 }
 
 async fn taken_ports(
-    server: Arc<ServerState>,
+    server: Arc<PortClaims>,
     namespace: String,
     service: String,
     ports: Vec<(String, u16)>,
@@ -138,7 +139,7 @@ struct Found {
 
 /// Any editor can ask, so one question is evaluated at a time, and those that have waited share a listing.
 async fn evaluate(
-    server: &ServerState,
+    server: &PortClaims,
     namespace: String,
     claims: Claims,
     is_administrator: bool,
@@ -203,7 +204,7 @@ async fn list_sockets(server: &ServerState) -> Sockets {
 }
 
 async fn sockets_of(api: &ApiServer, node: &str) -> anyhow::Result<Vec<(String, SocketAddr)>> {
-    let request = Request::get("/listeners").header(HOST, "node").body(Body::empty())?;
+    let request = tunnel::encode(&LISTENERS.endpoint, &())?;
     let response = api.request_node(node, request).await.map_err(|status| anyhow::anyhow!(status.message))?;
     ensure!(response.status().is_success(), "its agent responded with {}", response.status());
 

@@ -4,7 +4,7 @@ use crate::node::proxy;
 use crate::{Method, Route};
 use serde::{Deserialize, Serialize};
 use skiff_health::placement::Placement;
-use skiff_types::encryption::Stage;
+use skiff_routing::encryption::Stage;
 use std::net::{IpAddr, SocketAddr};
 
 const POD_PATH: &str = "/api/v1/nodes/{node}/proxy/checkup/pods/{id}";
@@ -47,7 +47,7 @@ pub struct NodeDiagnostics {
     pub faults: Vec<String>,
     /// The node's clock at response time, in Unix milliseconds.
     pub now_ms: i64,
-    /// `None` from an older agent.
+    /// COMPAT(0.3): those agents omit it.
     #[serde(default)]
     pub placement: Option<Placement>,
 }
@@ -72,7 +72,7 @@ pub struct NodeNetwork {
 }
 
 /// An agent's open connection to a server.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServerConnection {
     pub advertised: IpAddr,
     pub dialed: IpAddr,
@@ -86,7 +86,7 @@ pub struct ProbeResult {
     pub pods: String,
     /// The failure, its likely cause and the fix. `None` if all probes pass.
     pub fault: Option<String>,
-    /// The peer's pod address responded to nothing. Older agents do not say.
+    /// The peer's pod address responded to nothing. COMPAT(0.4): those agents omit it.
     #[serde(default)]
     pub is_silent: bool,
 }

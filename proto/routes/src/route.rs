@@ -48,6 +48,19 @@ pub enum Right {
     Authenticated,
 }
 
+/// Something that a server can do, and one of the previous release cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Capability {
+    /// [`crate::claims::CHECK`].
+    PortTable,
+    /// [`crate::operations::DrainRequest::force`].
+    ForcedDrain,
+    /// One of a newer release.
+    #[serde(other)]
+    Unknown,
+}
+
 /// The encoding of a route's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
@@ -77,6 +90,8 @@ pub struct Endpoint {
     pub input: Input,
     /// The server also accepts any other method, and any path below this one.
     pub is_lenient: bool,
+    /// `None` if the previous release has the route.
+    pub capability: Option<Capability>,
 }
 
 impl Endpoint {
@@ -112,7 +127,7 @@ impl<Request, Response, Params> Route<Request, Response, Params> {
     pub(crate) const fn new(method: Method, path: &'static str, input: Input) -> Self {
         let path = Cow::Borrowed(path);
         Route {
-            endpoint: Endpoint { method, path, right: Right::ClusterAdmin, input, is_lenient: false },
+            endpoint: Endpoint { method, path, right: Right::ClusterAdmin, input, is_lenient: false, capability: None },
             types: PhantomData,
         }
     }
@@ -133,6 +148,11 @@ impl<Request, Response, Params> Route<Request, Response, Params> {
 
     pub(crate) const fn needs(mut self, right: Right) -> Self {
         self.endpoint.right = right;
+        self
+    }
+
+    pub(crate) const fn added_with(mut self, capability: Capability) -> Self {
+        self.endpoint.capability = Some(capability);
         self
     }
 

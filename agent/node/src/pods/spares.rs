@@ -6,11 +6,11 @@
 
 use crate::link::Link;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_types::pod_moves::{MOVE, Move, Stage};
+use skiff_failover::pod_moves::{MOVE, Move, Stage};
 use std::time::{Duration, Instant};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
-/// No response comes without a leader, or from one of an older release. It allows for an election.
+/// No response comes without a leader. It allows for an election. COMPAT(0.3): those leaders never respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -53,8 +53,8 @@ fn awaits_spare(pod: &Pod, waited: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_failover::pod_moves::Cause;
     use skiff_json::json;
-    use skiff_types::pod_moves::Cause;
 
     #[test]
     fn only_a_ready_replica_with_a_prospect_is_awaited() {

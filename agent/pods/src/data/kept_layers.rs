@@ -15,8 +15,8 @@ use crate::storage::local_storage::StorageLimits;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_compose_proto::kept_files::{Ledger, State, key_of};
 use skiff_daemon::tasks::TaskResult;
-use skiff_types::kept_files::{Ledger, State, key_of};
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a terminating pod may take beyond its grace period before its successor starts without its files.
 const TEARDOWN_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A leader of an older release never lists a pod.
+/// COMPAT(0.4): those leaders never list a pod.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// In a pod's directory: the UID under which the ledger knew it before.
 const PREDECESSOR_FILE: &str = ".predecessor";
@@ -298,8 +298,8 @@ pub async fn run(ctx: Arc<Context>) -> TaskResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_compose_proto::annotations::KEEP_FILES;
     use skiff_json::{from_value, json};
-    use skiff_types::compose::KEEP_FILES;
 
     fn metadata(key: &str) -> skiff_json::Value {
         json!({"namespace": "shop", "annotations": {KEEP_FILES: key}})

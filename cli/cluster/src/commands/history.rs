@@ -1,6 +1,5 @@
 //! `skiff history`: prints the past requests of sites, and the past usage of workloads, machines and Skiff.
 
-use anyhow::bail;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_base::escape::Escape as _;
@@ -50,10 +49,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         filter.namespace.clone_from(&api.namespace);
         response = api.request(&REPORT, &filter).await;
     }
-    let mut report = match response {
-        Err(Error::NotFound(_)) => bail!("this server records no history; upgrade it with `skiff upgrade`"),
-        response => response?,
-    };
+    let mut report = response?;
 
     // This is a query of its own, so that it cannot make the other one too large.
     if options.cluster.namespace.is_none() {

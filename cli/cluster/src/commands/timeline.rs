@@ -4,7 +4,7 @@ use anyhow::bail;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use skiff_base::escape::Escape as _;
-use skiff_client::{Api, Error, Status};
+use skiff_client::{Api, Error};
 use skiff_console::print::JsonArgs;
 use skiff_console::table::{Column, Table};
 use skiff_console::units::precise_duration;
@@ -42,7 +42,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let namespace = options.cluster.namespace.as_deref();
     let report = match fetch(&api, namespace.unwrap_or_default()).await {
-        Err(Error::Forbidden(_)) if namespace.is_none() => fetch(&api, &api.namespace).await,
+        // COMPAT(0.4): a denial by those servers arrives as `Unsupported`.
+        Err(Error::Forbidden(_) | Error::Unsupported(_)) if namespace.is_none() => fetch(&api, &api.namespace).await,
         other => other,
     };
     let Report { now_ms, mut incidents, .. } = report?;
@@ -66,13 +67,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// Requests the [`Report`] of a namespace, or of all if it is empty.
 async fn fetch(api: &Api, namespace: &str) -> Result<Report, Error> {
-    match api.request(&REPORT, &Filter { namespace: namespace.into(), ..Filter::default() }).await {
-        Err(Error::NotFound(status)) => {
-            let message = "this server records no timeline; upgrade it with `skiff upgrade`".into();
-            Err(Error::NotFound(Status { reason: Some("NotFound".into()), message, has_message: true, ..status }))
-        }
-        report => report,
-    }
+    api.request(&REPORT, &Filter { namespace: namespace.into(), ..Filter::default() }).await
 }
 
 /// Whether a kind as a user typed it means `kind`.

@@ -1,8 +1,8 @@
 //! `skiff token-key`: rotation of the key that signs service account tokens.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use skiff_client::kinds::{ResourceExt as _, Secret};
-use skiff_client::{Api, ResultExt as _, Selector};
+use skiff_client::{Api, Selector};
 use skiff_console::confirm::ConfirmArgs;
 use skiff_console::print::print_text;
 use skiff_json::json;
@@ -80,10 +80,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 async fn request(api: &Api, route: &Route<(), KeyStatus>) -> anyhow::Result<KeyStatus> {
-    let status = api.request(route, &()).await.if_found()?;
-    status.with_context(|| {
-        format!("the server at {} is too old to rotate this key; upgrade all servers first", api.host())
-    })
+    Ok(api.request(route, &()).await?)
 }
 
 /// Starts a step and waits until every server has applied it.

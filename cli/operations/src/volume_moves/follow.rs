@@ -10,11 +10,11 @@ use skiff_client::kinds::{
 use skiff_client::{Api, Selector};
 use skiff_console::print::print_text;
 use skiff_console::progress::ProgressArgs;
-use skiff_procedures::recovery::VolumeUsers;
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::replicated::image_of;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Move, MovedVolume, Phase};
+use skiff_maintenance::procedures::recovery::VolumeUsers;
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::replicated::image_of;
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Move, MovedVolume, Phase};
 use skiff_view::View;
 use skiff_view::claims::volume_name;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use skiff_routes::images::{CopyRequest, INSPECT, Inspect, Inspected, Pull};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The record's entry for each of these images that the project's pods get from the cluster. `None` if the server
-/// cannot report that, as one of an earlier release, which stores no copies either.
+/// cannot report that. COMPAT(0.4): those servers cannot, and store no copies either.
 pub async fn in_cluster(objects: &Objects, references: BTreeSet<String>) -> Option<BTreeMap<String, Value>> {
     let request = Inspect { namespace: objects.api.namespace.clone(), references };
     let response = objects.api.request(&INSPECT, &request).await;
@@ -33,8 +33,7 @@ pub async fn store(objects: &Objects, reference: &str) -> anyhow::Result<Value> 
         namespace: objects.api.namespace.clone(),
         pull: Pull { reference: reference.into(), docker_config },
     };
-    let copy =
-        objects.api.copy_image(&request).await?.context("the server runs an earlier release; run `skiff upgrade`")?;
+    let copy = objects.api.copy_image(&request).await?;
 
     let mut found = in_cluster(objects, [copy.reference.clone()].into()).await.unwrap_or_default();
     found.remove(&copy.reference).context("the server cannot read the settings of its copy")

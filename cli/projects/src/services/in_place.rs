@@ -7,11 +7,11 @@ use crate::cluster::waiting::watch_until;
 use crate::containers::{self, Container};
 use anyhow::Context as _;
 use skiff_client::kinds::{Pod, PodExt as _, ResourceExt as _};
+use skiff_compose_proto::annotations::RESTART_REQUESTS;
 use skiff_json::json;
-use skiff_types::compose::RESTART_REQUESTS;
 use std::time::Duration;
 
-/// How long a node may take beyond the grace period. One of an earlier release ignores the request.
+/// How long a node may take beyond the grace period. COMPAT(0.2): those nodes ignore the request.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Restarts some containers of a pod. Returns false if its node did not.

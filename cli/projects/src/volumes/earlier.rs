@@ -1,4 +1,4 @@
-//! Preserves the files that a release without records left in a container, under its image's `VOLUME`.
+//! COMPAT(0.2): preserves the files that a release without records left in a container, under its image's `VOLUME`.
 //!
 //! They are copied to the service's new volume. Replicas get no lasting volume, so they keep their pods until an edit.
 
@@ -18,8 +18,8 @@ use sha2::{Digest as _, Sha256};
 use skiff_client::kinds::{self, Pod, PodSpecExt as _, PodTemplateSpec, ResourceExt as _, VolumeMount, decode};
 use skiff_client::{Patch, ResultExt as _};
 use skiff_compose::{Conversion, HASH_ANNOTATION, Service};
+use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_json::{Value, json};
-use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -4,17 +4,17 @@ use crate::peers::WIREGUARD_KEY_BYTES;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::Ingress;
+use skiff_failover::cut_off;
 use skiff_json::json;
+use skiff_objects::node_labels::CONTROL_PLANE;
 use skiff_objects::reads::{self, PodReferences};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
 use skiff_proto::tunnels::{self, TUNNELS};
 use skiff_routing::annotations::{FULL_SPEC, Settings};
+use skiff_routing::encryption::{ENCRYPTION, Order};
 use skiff_routing::restrictions::Restriction;
-use skiff_types::cut_off;
-use skiff_types::encryption::{ENCRYPTION, Order};
 use skiff_types::keys::WIREGUARD_KEY;
-use skiff_types::node_labels::CONTROL_PLANE;
 use skiff_view::claims::{STORAGE_EXCLUDED, is_excluded_from_storage};
 use skiff_view::{Identity, Key, Resource, without_metadata_fields};
 use std::sync::Arc;
@@ -143,13 +143,13 @@ pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> A
             annotations.get_or_insert_default().insert(FULL_SPEC.into(), json!(spec).to_string());
         }
         if settings.canary.is_some() {
-            // Older agents would let a canary replace its main Ingress.
+            // COMPAT(0.1): those agents would let a canary replace its main Ingress.
             spec.default_backend = None;
             for rule in spec.rules.iter_mut().flatten() {
                 rule.http = None;
             }
         }
-        // Older agents neither enforce a restriction nor deny its routes. Without a Service they respond with 503.
+        // COMPAT(0.1): those agents neither enforce a restriction nor deny its routes. Without a Service they send 503.
         let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
         let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
         for service in backends.flat_map(|backend| &mut backend.service) {

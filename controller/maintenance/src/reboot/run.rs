@@ -3,11 +3,11 @@
 use super::plan::{self, Forecast};
 use super::turn::Turn;
 use crate::observations::{Needs, World};
+use crate::procedures::{Rebalancing, Refusal, Round, has_lasted};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use skiff_disruption::{Goal, Limits, PlannedMove, Promises, plan_rebalance};
 use skiff_health::planned::Planned;
-use skiff_procedures::{Rebalancing, Refusal, Round, has_lasted};
 use skiff_routes::operations::State;
 use skiff_routes::reboot::{Plan, Run, Selection, Step};
 use skiff_view::View;
@@ -15,7 +15,7 @@ use skiff_view::View;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Reboot {
-    /// The part that earlier releases know. A leader of such a release may have advanced it alone.
+    /// COMPAT(0.4): the part that those releases know. Such a leader may have advanced it alone.
     pub run: Run,
     /// `None` if this release has shown nobody a plan. Each machine is then planned at its turn.
     pub promises: Option<Promises>,

@@ -4,10 +4,10 @@ use crate::exclusion::{self, Activity};
 use crate::observations::World;
 use k8s_openapi::api::core::v1::Node;
 use skiff_base::quorum::{self, Absence, Quorum};
+use skiff_failover::pod_moves::is_cordoned;
+use skiff_failover::suspicion;
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 use skiff_reconcile::is_node_ready;
-use skiff_types::pod_moves::is_cordoned;
-use skiff_types::suspicion;
 use skiff_view::{Key, View};
 use std::collections::BTreeMap;
 
@@ -44,12 +44,15 @@ pub fn has_enough_servers(name: &str, world: World<'_>) -> bool {
 /// Why the cluster cannot spare a machine now.
 pub fn objection(target: &str, world: World<'_>) -> Option<String> {
     let seen = world.seen;
-    // An older server relays the requests of an upgrade without a look at the record.
+    // COMPAT(0.4): those servers relay the requests of an upgrade without a look at the record.
     if seen.is_upgrade_locked {
         return Some(Activity::new(exclusion::Kind::Upgrade, []).objection());
     }
     if let Some(older) = &seen.older_server {
         return Some(format!("server {older} runs an older release; run `skiff upgrade`"));
+    }
+    if let Some(objection) = world.old_node() {
+        return Some(objection);
     }
     if let Quorum::NeedsServer(down) = quorum::without(&seen.voters, target, Absence::Stops) {
         return Some(format!("server {down} is down, so the quorum needs machine {target}"));

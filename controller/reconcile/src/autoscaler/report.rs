@@ -9,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use skiff_objects::selector::LabelSelector;
-use skiff_types::state_annotations::SCALE_HISTORY;
+use skiff_objects::state_annotations::SCALE_HISTORY;
 use skiff_view::{Key, Resource};
 
 pub(super) fn resource() -> Resource {
@@ -187,6 +187,7 @@ impl<'a> Report<'a> {
 
     pub fn save_history(&mut self, history: &ScaleHistory) {
         let annotations = self.updated_hpa.metadata.annotations.get_or_insert_default();
+        // COMPAT(0.3): those leaders wrote this key, which readers prefer.
         annotations.remove(SCALE_HISTORY.legacy_key);
         match history.text() {
             Some(text) => {

@@ -74,6 +74,21 @@ fn three() -> [Value; 3] {
 }
 
 #[test]
+fn a_failed_report_is_repeated_with_backoff() {
+    let mut scheduler = Scheduler::default();
+    scheduler.reset(&view(&three(), &[pod("large", "5", json!({}))]));
+    let mut now = Duration::ZERO;
+
+    for expected_seconds in [0, 1, 3, 7, 15, 25, 35] {
+        assert!(matches!(scheduler.place(now, usize::MAX, &mut || 1)[..], [Decision::Unschedulable { .. }]));
+        scheduler.report_failed(&Key::new("d", "large"), "large");
+
+        now = scheduler.next_due().unwrap();
+        assert_eq!(now, Duration::from_secs(expected_seconds));
+    }
+}
+
+#[test]
 fn siblings_spread_over_the_nodes() {
     let pods: Vec<_> = (0..6).map(|i| pod(&format!("p{i}"), "100m", json!({}))).collect();
     assert_eq!(place(&three(), &pods), ["n1", "n2", "n3", "n1", "n2", "n3"]);
@@ -158,7 +173,7 @@ fn a_node_under_pressure_is_the_last_resort_of_a_service() {
     let taint = json!({"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"});
     let closed = node("n1", "4", json!({"taints": [taint]}));
     let mut short = closed.clone();
-    short["metadata"]["annotations"] = json!({skiff_types::taints::ADMITS_UNDER_PRESSURE: "true"});
+    short["metadata"]["annotations"] = json!({skiff_objects::taints::ADMITS_UNDER_PRESSURE: "true"});
     let rejection = "0/1 nodes are available: 1 node(s) had untolerated taint(s) for lack of memory";
 
     for (nodes, pod, expected) in [

@@ -3,13 +3,13 @@
 use crate::ServerState;
 use crate::messaging::router::Router;
 use crate::messaging::{relay, tunnel};
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use futures_util::{StreamExt as _, stream};
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_api::status::Status;
 use skiff_daemon::debug;
 use skiff_routes::MachineKind;
+use skiff_routes::agent;
 use skiff_routes::debug::{DebugRequest, LIST, MachineReport, ProcessReport, QUERY};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ const MACHINES_AT_ONCE: usize = 64;
 const TASKS_BYTES_MAX: usize = 1 << 20;
 const LOGS_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router.json(&LIST, async |call| Ok(list(&call.server).await));
     router.json(&QUERY, async |call| {
         let (kind, name) = call.parameters;
@@ -66,9 +66,7 @@ async fn query(
             .await?
             .into_response()
     } else {
-        let body = Body::from(skiff_json::to_vec(request).map_err(Status::internal_error)?);
-        let request = Request::post("/debug").header(CONTENT_TYPE, "application/json").body(body);
-        tunnel::request(server, name, request.map_err(Status::internal_error)?).await?
+        tunnel::request(server, name, &agent::DEBUG, request).await?
     };
 
     let bad_gateway = |message: String| Status::failure(502, "BadGateway", message);

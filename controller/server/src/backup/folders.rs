@@ -5,17 +5,19 @@
 use super::event;
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::Backups;
 use crate::volumes::node;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_apiserver::{PatchType, Select};
 use skiff_backup::{Sighting, Tracked, track};
+use skiff_compose_proto::annotations::SERVICE_LABEL;
+use skiff_compose_proto::folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_daemon::tasks::TaskResult;
-use skiff_folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_json::json;
+use skiff_routes::agent::volumes::FOLDER_STATES;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
-use skiff_types::compose::SERVICE_LABEL;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +42,7 @@ pub(super) async fn load(server: &ServerState) -> anyhow::Result<Records> {
     found.kvs.iter().map(|record| decode(&record.value).context("decoding the record of a folder")).collect()
 }
 
-pub(crate) async fn run(leader: Leader) -> TaskResult {
+pub(crate) async fn run(leader: Leader<Backups>) -> TaskResult {
     let server = &leader.server;
     leader.leading.wait_for_view().await?;
     server.is_ready.subscribe().wait_for(|is_ready| *is_ready).await?;
@@ -150,7 +152,9 @@ async fn is_named(server: &ServerState, folder: &Folder) -> anyhow::Result<bool>
         let kind = skiff_api::kinds::by_resource(group, "v1", resource).context("workloads are not served")?;
         for workload in server.client()?.list(&kind, &Select::namespace(&folder.namespace)).await?.items {
             let Ok(template) = skiff_json::from_value::<Pod>(workload["spec"]["template"].clone()) else { continue };
-            if skiff_folders::service_of(&template).is_some() && skiff_folders::names_folder(&template, folder) {
+            if skiff_compose_proto::folders::service_of(&template).is_some()
+                && skiff_compose_proto::folders::names_folder(&template, folder)
+            {
                 return Ok(true);
             }
         }
@@ -158,7 +162,7 @@ async fn is_named(server: &ServerState, folder: &Folder) -> anyhow::Result<bool>
     Ok(false)
 }
 
-async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Records> {
+pub(super) async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Records> {
     let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("pods are not served")?;
     let client = server.client()?;
     let keys: Vec<_> = writers(view).map(|(key, pod)| (key.clone(), pod.node.clone())).collect();
@@ -169,7 +173,7 @@ async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Recor
         let Some(pod) = client.find(&kind, &key.namespace, &key.name).await? else { continue };
         let Ok(pod) = skiff_json::from_value::<Pod>(pod) else { continue };
 
-        for mount in skiff_folders::written_by(&pod) {
+        for mount in skiff_compose_proto::folders::written_by(&pod) {
             let folder = Folder::new(&key.namespace, &node, &mount.path);
             let tracked = found.entry(folder.id()).or_insert_with(|| Tracked {
                 folder,
@@ -178,7 +182,7 @@ async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Recor
                 is_excluded: true,
                 ..Tracked::default()
             });
-            tracked.services.extend(skiff_folders::service_of(&pod).map(Into::into));
+            tracked.services.extend(skiff_compose_proto::folders::service_of(&pod).map(Into::into));
             tracked.is_excluded &= mount.is_excluded;
         }
     }
@@ -187,15 +191,15 @@ async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Recor
 
 /// Leaves out the folders of nodes that do not respond.
 async fn query_nodes(server: &ServerState, records: &Records) -> BTreeMap<String, State> {
-    let mut by_node: BTreeMap<&str, Vec<&Folder>> = BTreeMap::new();
+    let mut by_node: BTreeMap<&str, Vec<Folder>> = BTreeMap::new();
     for tracked in records.values().filter(|tracked| !tracked.services.is_empty()) {
-        by_node.entry(&tracked.folder.node).or_default().push(&tracked.folder);
+        by_node.entry(&tracked.folder.node).or_default().push(tracked.folder.clone());
     }
 
     let mut queries = Vec::new();
     for (name, folders) in by_node {
         queries.push(async move {
-            let query = node::call::<Vec<State>>(server, name, "/folders/states", &folders);
+            let query = node::call(server, name, &FOLDER_STATES, &folders);
             let states = tokio::time::timeout(NODE_TIMEOUT, query).await.context("timed out").flatten();
             let states = states.inspect_err(|error| tracing::debug!(node = name, "cannot query folders: {error:#}"));
             Vec::from_iter(folders.iter().map(|folder| folder.id()).zip(states.unwrap_or_default()))

@@ -4,10 +4,12 @@ use super::manifest::{self, LABEL, PRIORITY_CLASS};
 use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use axum::body::Body;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, Select, UserInfo};
 use skiff_json::Value;
+use skiff_objects::messages::Denial;
+use skiff_routes::agent::{BUILD, CAN_BUILD};
+use skiff_routes::{Route, Stream};
 use skiff_types::meta;
 use skiff_view::Key;
 use std::sync::Arc;
@@ -30,16 +32,9 @@ enum Remedy {
 impl Remedy {
     /// Each is tried once.
     fn of(status: &Status, tried: &[Remedy]) -> Option<Remedy> {
-        let message = status.message.as_str();
-        let is_from_policy = ["violates PodSecurity", "ValidatingAdmissionPolicy '", "denied the request"]
-            .into_iter()
-            .any(|words| message.contains(words));
-
-        let remedy = match status.code {
-            400..=499 if is_from_policy => Remedy::Restrict,
-            403 if message.contains("exceeded quota: ") || message.contains("looking up service account") => {
-                Remedy::Wait
-            }
+        let remedy = match Denial::of(status.code, &status.message)? {
+            Denial::PodSecurity | Denial::Policy(_) | Denial::Webhook if status.code < 500 => Remedy::Restrict,
+            Denial::QuotaExceeded | Denial::NoServiceAccount => Remedy::Wait,
             _ => return None,
         };
         (!tried.contains(&remedy)).then_some(remedy)
@@ -70,7 +65,7 @@ pub struct BuildPod {
     object: Value,
     pub node: String,
     /// Its route in the node's administration API.
-    pub path: String,
+    pub route: Route<Stream, Stream>,
 }
 
 impl<'a> Pods<'a> {
@@ -128,7 +123,7 @@ impl<'a> Pods<'a> {
     }
 
     async fn probe(&self, node: &str) -> anyhow::Result<()> {
-        let request = tunnel::request(self.server, node, http::Request::get("/builds").body(Body::empty())?);
+        let request = tunnel::request(self.server, node, &CAN_BUILD, &());
         let response = tokio::time::timeout(PROBE_TIMEOUT, request).await.context("it does not respond")?;
         ensure!(response.map_err(failed)?.status().is_success(), "its release cannot build, so run `skiff upgrade`");
         Ok(())
@@ -154,9 +149,9 @@ impl<'a> Pods<'a> {
             tried.push(remedy);
         };
 
-        let path =
-            ["/builds", namespace, meta::uid(&self.namespace), meta::name(&object), meta::uid(&object)].join("/");
-        Ok(BuildPod { client: self.as_server.clone(), object, node: node.into(), path })
+        let parameters = [namespace, meta::uid(&self.namespace), meta::name(&object), meta::uid(&object)];
+        let route = BUILD.at(parameters.map(String::from));
+        Ok(BuildPod { client: self.as_server.clone(), object, node: node.into(), route })
     }
 
     async fn wait_until_bound(&self, pod: &BuildPod) -> anyhow::Result<()> {

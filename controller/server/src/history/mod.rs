@@ -4,14 +4,16 @@ mod merge;
 pub mod problems;
 
 use crate::messaging::router::{Call, Router};
-use axum::body::{Body, to_bytes};
+use crate::messaging::tunnel;
+use crate::state::features::History;
+use axum::body::to_bytes;
 use futures_util::stream::{self, StreamExt as _};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Request, StatusCode};
+use http::StatusCode;
 use merge::Merger;
 use skiff_api::status::Status;
 use skiff_apiserver::{Account, ApiServer, Permission, PermissionCheck};
-use skiff_routes::history::{Filter, InvalidQuery, NODE_PATH, NodeQuery, NodeReport, REPORT, Report};
+use skiff_routes::agent::kubelet::HISTORY;
+use skiff_routes::history::{Filter, InvalidQuery, NodeQuery, NodeReport, REPORT, Report};
 use skiff_types::meta;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -21,7 +23,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(8);
 const NODE_BYTES: usize = 1 << 20;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<History>) {
     router.json(&REPORT, respond);
 }
 
@@ -44,7 +46,7 @@ fn invalid(error: InvalidQuery) -> Status {
     Status::bad_request(error.to_string())
 }
 
-async fn respond(call: Call<Filter>) -> Result<Report, Status> {
+async fn respond(call: Call<History, Filter>) -> Result<Report, Status> {
     let Call { server, request: filter, may, head, .. } = call;
     authorize(&filter, &may).await?;
 
@@ -53,7 +55,7 @@ async fn respond(call: Call<Filter>) -> Result<Report, Status> {
     let api = server.api.get().ok_or_else(|| Status::service_unavailable("this server is starting; try again"))?;
     let mut query = NodeQuery { filter, now, not_before: 0 };
     if !query.filter.namespace.is_empty() {
-        // To a client, 404 means that the server is older than this route.
+        // COMPAT(0.5): to those clients, 404 means that the server is older than this route.
         let found = api.namespace_with_origin(&query.filter.namespace).await;
         let (namespace, _) =
             found.map_err(|status| if status.code == 404 { Status::bad_request(status.message) } else { status })?;
@@ -98,9 +100,7 @@ async fn query_node(api: ApiServer, node: String, query: NodeQuery) -> (String, 
 }
 
 async fn exchange(api: &ApiServer, node: &str, query: &NodeQuery) -> Result<NodeReport, Failure> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::to_vec(query).map_err(missing)?)).map_err(missing)?;
-
+    let request = tunnel::encode(&HISTORY.endpoint, query).map_err(|status| missing(status.message))?;
     let response = api.request_node(node, request).await.map_err(|status| missing(status.message))?;
     let status = response.status();
     let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(missing)?;

@@ -7,16 +7,18 @@ use super::catalog::{self, unavailable};
 use super::operations::publish_private;
 use crate::ServerState;
 use crate::messaging::tunnel;
+use crate::state::features::Images;
 use crate::state::images::{blocking, rejected};
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use axum::response::Response;
 use futures_util::StreamExt as _;
-use http::{Request, StatusCode};
-use skiff_client::images::chunks::MAX_CHUNKS_IN_FLIGHT;
+use http::StatusCode;
 use skiff_fleet::NodeApiError;
+use skiff_images::chunks::MAX_CHUNKS_IN_FLIGHT;
 use skiff_images::transfer;
 use skiff_json::Value;
 use skiff_proto::fleet as pb;
+use skiff_routes::agent::DOWNLOAD_IMAGE;
 use skiff_routes::images::Download;
 use skiff_runtime::image::{Credentials, Digest, ImageName, NamedManifest};
 use skiff_store::{KeyRange, RangeRequest};
@@ -34,7 +36,7 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// `login` is the deployer's Docker configuration, which is tried before the namespace's pull secrets.
 pub async fn copy(
-    server: &Arc<ServerState>,
+    server: &Arc<Images>,
     namespace: &str,
     name: &ImageName,
     login: String,
@@ -113,7 +115,7 @@ fn architectures(server: &ServerState) -> BTreeSet<String> {
 }
 
 /// The blobs of the namespace's earlier copies from this repository. It has not shown access to any other.
-async fn held_blobs(server: &ServerState, family: &str) -> Result<BTreeSet<String>, NodeApiError> {
+async fn held_blobs(server: &Images, family: &str) -> Result<BTreeSet<String>, NodeApiError> {
     let records = catalog::of(&server.store, family).await?;
     let store = server.images.store.clone();
 
@@ -130,9 +132,8 @@ async fn held_blobs(server: &ServerState, family: &str) -> Result<BTreeSet<Strin
 }
 
 async fn request(server: &ServerState, node: &str, download: &Download) -> Result<Response, NodeApiError> {
-    let body = Body::from(skiff_json::to_vec(download).map_err(rejected)?);
-    let request = Request::post(Download::PATH).body(body).map_err(rejected)?;
-    let response = tunnel::request(server, node, request).await.map_err(|status| rejected(&status.message))?;
+    let response =
+        tunnel::request(server, node, &DOWNLOAD_IMAGE, download).await.map_err(|status| rejected(&status.message))?;
 
     match response.status() {
         StatusCode::OK => Ok(response),
@@ -145,7 +146,7 @@ async fn request(server: &ServerState, node: &str, download: &Download) -> Resul
 }
 
 /// Stores the blobs of the node's archive.
-async fn receive(server: &ServerState, response: Response) -> Result<NamedManifest, NodeApiError> {
+async fn receive(server: &Images, response: Response) -> Result<NamedManifest, NodeApiError> {
     let bytes = response.headers().get(Download::BYTES).and_then(|value| value.to_str().ok()?.parse().ok());
     if !server.images.store.has_space(bytes.unwrap_or_default()) {
         let name = &server.options.name;

@@ -5,17 +5,18 @@ use crate::membership::members;
 use crate::messaging::events;
 use crate::operations::rehearsal;
 use crate::state::Leader;
+use crate::state::features::Maintenance;
 use crate::{ServerState, volumes};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
 use skiff_api::kinds;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
+use skiff_failover::pod_moves::{MOVE, Move, Stage};
 use skiff_json::{Value, json};
 use skiff_maintenance::{Effect, Failure, Operation, Requester, Response, Results};
 use skiff_reconcile::moves::{Departure, departure};
 use skiff_routes::volumes::MoveRequest;
-use skiff_types::pod_moves::{MOVE, Move, Stage};
 use skiff_view::Pod;
 
 const EFFECTS_AT_ONCE: usize = 32;
@@ -27,7 +28,7 @@ struct Actor<'s> {
 }
 
 /// Only administrators and the maintenance window start reboots, which run as the server.
-pub async fn carry_out(leader: &Leader, operation: Option<&Operation>, effects: Vec<Effect>) -> Results {
+pub async fn carry_out(leader: &Leader<Maintenance>, operation: Option<&Operation>, effects: Vec<Effect>) -> Results {
     let requester =
         operation.filter(|operation| operation.request.is_some()).map_or_else(UserInfo::apiserver, |operation| {
             let Requester { name, uid, groups, extra } = operation.requester.clone();

@@ -1,9 +1,10 @@
 //! Collects the observations that a decision needs, and runs the decision off the async threads.
 
 use super::machines::{self, Probe};
-use super::site_ports;
 use super::window::Window;
+use super::{holdings, site_ports};
 use crate::operations::{claims, stored};
+use crate::state::features::Maintenance;
 use crate::{ServerState, dns, storage, virtual_ip};
 use anyhow::Result;
 use futures_util::future::join_all;
@@ -16,14 +17,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The current or next opening. `None` if the cluster has no window.
-pub fn opening(server: &ServerState) -> Option<Range<Timestamp>> {
+pub fn opening(server: &Maintenance) -> Option<Range<Timestamp>> {
     let window = Window::parse(&server.reboots.window.borrow());
     let window = window.inspect_err(|error| tracing::warn!("ignoring the cluster's --reboot-window: {error}"));
     window.ok()??.opening(Timestamp::now())
 }
 
 /// The observations that cost nothing. Every voter counts as up.
-pub fn from_memory(server: &ServerState) -> Observations {
+pub fn from_memory(server: &Maintenance) -> Observations {
     let (learners, voters): (Vec<_>, Vec<_>) = server.store.members().into_iter().partition(|member| member.learner);
 
     Observations {
@@ -35,7 +36,7 @@ pub fn from_memory(server: &ServerState) -> Observations {
     }
 }
 
-pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) -> Result<()> {
+pub async fn add(server: &Maintenance, needs: Needs, seen: &mut Observations) -> Result<()> {
     if needs.other_work {
         seen.is_upgrade_locked = claims::is_upgrade_locked(server).await?;
         seen.changing_storage = storage::changing_machines(server).await;
@@ -48,6 +49,12 @@ pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) ->
     let are_away = !seen.agents.is_empty() && seen.agents.values().all(Result::is_err);
     if needs.servers && !are_away {
         probe_voters(server, seen).await;
+    }
+    for name in needs.removed {
+        let is_running_server =
+            seen.voters.iter().any(|voter| voter.name == name && voter.is_up) || seen.learners.contains(&name);
+        let found = holdings::of(server, &name, is_running_server).await;
+        seen.holdings.insert(name, found.map_err(|error| format!("{error:#}")));
     }
     if let Some(name) = needs.storage_objection
         && !are_away
@@ -68,11 +75,11 @@ pub async fn add(server: &ServerState, needs: Needs, seen: &mut Observations) ->
     Ok(())
 }
 
-fn still_addressed(server: &ServerState, name: &str) -> Option<String> {
+fn still_addressed(server: &Maintenance, name: &str) -> Option<String> {
     if let Some(ip) = server.virtual_ip.get()
         && server.options.virtual_ip_program.is_some()
     {
-        let status = virtual_ip::api::status(server, ip);
+        let status = virtual_ip::api::status(server, &server.health_inputs, ip);
         if status.holders == [name] && status.candidates.len() > 1 && !status.problems.is_empty() {
             return Some(format!("the virtual IP may not be able to leave it: {}", status.problems[0]));
         }
@@ -91,14 +98,14 @@ async fn probe_voters(server: &ServerState, seen: &mut Observations) {
 
     for (voter, probe) in seen.voters.iter_mut().zip(probes) {
         voter.is_up = probe != Probe::Down;
-        if probe == Probe::Older {
+        if probe == Probe::Unable {
             seen.older_server = Some(voter.name.clone());
         }
     }
 }
 
 /// Whether the list of problems reflects a report that the node has sent after `since`.
-fn has_evaluated_report(server: &ServerState, node: &str, since: Timestamp) -> bool {
+fn has_evaluated_report(server: &Maintenance, node: &str, since: Timestamp) -> bool {
     let view = server.view.read();
     let reports = server.heartbeats.health.of_nodes(|name| view.nodes.get(&Key::new("", name)).is_some());
     let age_max = Duration::try_from(Timestamp::now().duration_since(since)).unwrap_or_default();

@@ -4,15 +4,17 @@ use crate::messaging::response::{Reply, conflict};
 use crate::messaging::router::{Call, Router};
 use crate::messaging::{relay, tunnel};
 use crate::operations::stored::Stored;
+use crate::state::features::Maintenance;
 use crate::{ServerState, storage};
 use axum::body::Body;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_api::status::Status;
 use skiff_daemon::upgrade;
 use skiff_json::Value;
 use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_maintenance::{CallError, Observations, World};
 use skiff_routes::MachineKind;
+use skiff_routes::agent::UPGRADE;
 use skiff_routes::operations::Target;
 use skiff_routes::upgrade::{ACT, Action, MachineAction, MachineStatus, SERVERS, ServerList};
 use std::time::Duration;
@@ -24,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const USER: &str = "system:skiff-upgrade";
 
-pub(super) fn routes(router: &mut Router) {
+pub(super) fn routes(router: &mut Router<Maintenance>) {
     router.json(&SERVERS, async |Call { server, .. }| {
         let servers = server.store.members().into_iter().map(|member| member.name).collect();
         Ok(ServerList { server: server.options.name.clone(), servers })
@@ -38,7 +40,7 @@ pub(super) fn routes(router: &mut Router) {
     });
 }
 
-/// Keeps a client that runs the steps itself, as an older one does, away from other maintenance.
+/// Keeps a client that runs the steps itself away from other maintenance. COMPAT(0.4): those clients always do.
 async fn admit(server: &ServerState, action: &Action) -> anyhow::Result<()> {
     if matches!(action, Action::Status | Action::Confirm { .. } | Action::Unknown(_)) {
         return Ok(());
@@ -142,8 +144,7 @@ async fn check_health(server: &ServerState, own_status: &MachineStatus) -> Resul
 }
 
 async fn on_node(server: &ServerState, name: &str, action: &Action, body: Body) -> Result<MachineStatus, Status> {
-    let request = Request::post(format!("/upgrade/{action}")).body(body).map_err(Status::internal_error)?;
-    let (head, body) = tunnel::request(server, name, request).await?.into_parts();
+    let (head, body) = tunnel::upload(server, name, &UPGRADE.at(action.to_string()), body).await?.into_parts();
     let body = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await;
     let body = body.map_err(|error| Status::service_unavailable(error.to_string()))?;
     if !head.status.is_success() {

@@ -3,10 +3,9 @@
 use crate::ServerState;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, ensure};
-use axum::body::{Body, to_bytes};
-use http::Request;
-use http::header::{CONTENT_TYPE, HOST};
-use skiff_health::probe::{NODE_PATH, Outcome, Probe, TIMEOUT};
+use axum::body::to_bytes;
+use skiff_health::probe::{Outcome, Probe, TIMEOUT};
+use skiff_routes::agent::PROBES;
 use std::collections::BTreeMap;
 
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
@@ -28,7 +27,7 @@ pub async fn run_batch(server: &ServerState, witnesses: &[String], batch: Vec<Pr
 
         match tokio::time::timeout(2 * TIMEOUT, query(server, witness, &open)).await.context("no response").flatten() {
             Ok(found) => outcomes.extend(open.into_iter().zip(found).filter(|(_, found)| *found != Outcome::Untested)),
-            // It is stopping or runs an older release, which says nothing about the addresses.
+            // It is stopping, or COMPAT(0.4): runs such a release. That says nothing about the addresses.
             Err(error) => tracing::debug!(node = %witness, "cannot run probes: {error:#}"),
         }
     }
@@ -36,11 +35,8 @@ pub async fn run_batch(server: &ServerState, witnesses: &[String], batch: Vec<Pr
 }
 
 async fn query(server: &ServerState, node: &str, probes: &[Probe]) -> anyhow::Result<Vec<Outcome>> {
-    let request = Request::post(NODE_PATH).header(HOST, "node").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(skiff_json::to_vec(&probes)?))?;
-
-    let response =
-        tunnel::request(server, node, request).await.map_err(|status| anyhow::anyhow!("{}", status.message))?;
+    let response = tunnel::request(server, node, &PROBES, &probes.to_vec()).await;
+    let response = response.map_err(|status| anyhow::anyhow!(status.message))?;
     ensure!(response.status().is_success(), "it responded with {}", response.status());
     Ok(skiff_json::from_slice(&to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }

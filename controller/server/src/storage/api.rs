@@ -5,29 +5,30 @@ use crate::ServerState;
 use crate::messaging::response::conflict;
 use crate::messaging::router::Router;
 use crate::operations::claims;
+use crate::state::features::ReplicatedStorage;
 use crate::volumes::check_servers;
 use anyhow::{Result, anyhow, bail, ensure};
 use futures_util::future::try_join_all;
 use skiff_maintenance::exclusion::{Activity, Kind};
 use skiff_routes::storage::{CHANGE, STATUS};
 use skiff_storage::observed::{DELETED, TEMPORARY, TRASH, even_capacity_bytes};
+use skiff_storage::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
 use skiff_storage::request::{Machine, Request};
 use skiff_storage::spec::{Membership, Phase, Spec};
 use skiff_storage::status::{Health, Status, size};
 use skiff_storage_controller::{World, edit, status};
-use skiff_types::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
 use skiff_view::claims::claim_of;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ReplicatedStorage>) {
     router.json(&STATUS, async |call| current_status(&call.server).await.map_err(conflict));
     router.json(&CHANGE, async |call| {
         Box::pin(change(&call.server, &call.user().name, call.request)).await.map_err(conflict)
     });
 }
 
-async fn current_status(server: &ServerState) -> Result<Status> {
+pub(crate) async fn current_status(server: &ServerState) -> Result<Status> {
     Ok(match stored::load(&server.client()?).await? {
         Some((spec, _)) => status::describe(&machines::gather(server, spec).await),
         None if server.view.read().storage_machines().is_empty() => status::disabled(),
@@ -40,7 +41,7 @@ async fn current_status(server: &ServerState) -> Result<Status> {
     })
 }
 
-async fn change(server: &Arc<ServerState>, user: &str, request: Request) -> Result<Vec<String>> {
+async fn change(server: &Arc<ReplicatedStorage>, user: &str, request: Request) -> Result<Vec<String>> {
     let client = server.client()?;
     let (current, version) = stored::load(&client).await?.unzip();
 
@@ -67,7 +68,7 @@ async fn change(server: &Arc<ServerState>, user: &str, request: Request) -> Resu
     let lines = describe(&next);
     if current.as_ref() != Some(&next) {
         let activity = Activity::new(Kind::StorageChange, &unsettled(&next));
-        claims::exclusively(server, activity, user, stored::store(&client, next, version.as_deref())).await?;
+        claims::exclusively(&server.server, activity, user, stored::store(&client, next, version.as_deref())).await?;
     }
     Ok(lines)
 }

@@ -2,12 +2,15 @@
 
 use super::{machines, stored};
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::{Result, ensure};
 use skiff_apiserver::{Client, PatchType, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_failover::fencing::{LEASE_WITHHELD, REVOKED, annotation, is_lease_revoked};
 use skiff_json::json;
 use skiff_reconcile::{EventNote, NodeLiveness};
-use skiff_types::fencing::{LEASE_WITHHELD, REVOKED, annotation, is_lease_revoked};
+use skiff_routes::Route;
+use skiff_routes::agent::storage::{MARK_DOWN, REVOKE, WITHDRAW};
 use skiff_view::{Key, Resource};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +23,7 @@ const MARK_DOWN_WITHIN: Duration = Duration::from_secs(15);
 /// A refusal that lasts this long is reported in an event.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     leader.leading.wait_for_view().await?;
     let mut liveness = leader.leading.liveness.clone();
     let mut silent = BTreeMap::new();
@@ -44,13 +47,13 @@ pub async fn run(leader: Leader) -> TaskResult {
 
 #[derive(Clone)]
 struct SilentNode {
-    leader: Leader,
+    leader: Leader<ReplicatedStorage>,
     client: Client,
     name: String,
 }
 
 impl SilentNode {
-    fn new(leader: &Leader, name: &str) -> SilentNode {
+    fn new(leader: &Leader<ReplicatedStorage>, name: &str) -> SilentNode {
         let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
         SilentNode { leader: leader.clone(), client: client.fenced(leader.leading.term), name: name.into() }
     }
@@ -62,7 +65,7 @@ impl SilentNode {
         let started = Instant::now();
 
         while let Some(osd) = osds.last().filter(|_| started.elapsed() < MARK_DOWN_WITHIN) {
-            match self.call_others("mark-down", &osd.daemon.id, 1).await {
+            match self.call_others(&MARK_DOWN, &osd.daemon.id, 1).await {
                 Ok(()) => {
                     tracing::info!(node = self.name, took = ?started.elapsed(), "marked a silent node's OSD down");
                     osds.pop();
@@ -130,21 +133,21 @@ impl SilentNode {
     }
 
     /// Calls up to `count` other storage machines at once, and succeeds as soon as one of them responds with true.
-    async fn call_others(&self, route: &str, argument: &str, count: usize) -> Result<()> {
+    async fn call_others(&self, route: &Route<String, bool>, argument: &str, count: usize) -> Result<()> {
         let check = |is_done: bool| {
             ensure!(is_done, "Ceph still hears from its node");
             Ok(())
         };
-        machines::call_others(&self.leader.server, &self.name, route, &json!(argument), count, check).await
+        machines::call_others(&self.leader.server, &self.name, route, &argument.to_owned(), count, check).await
     }
 
     async fn revoke(&self) -> Result<()> {
-        let revoked = self.call_others("revoke", &self.name, 2).await;
+        let revoked = self.call_others(&REVOKE, &self.name, 2).await;
 
         // A faulty machine may still reach the part of Ceph that has its lease.
         let server = &self.leader.server;
         if revoked.is_err() && server.view.read().is_excluded_from_storage(&self.name) {
-            machines::call_others(server, &self.name, "withdraw", &json!(self.name), 2, Ok).await?;
+            machines::call_others(server, &self.name, &WITHDRAW, &self.name, 2, Ok).await?;
         }
         revoked
     }

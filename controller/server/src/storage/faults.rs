@@ -5,15 +5,16 @@ use super::enforcement::{keep_clients_away, keep_osd_down};
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use crate::volumes::node::OlderRelease;
 use anyhow::{Context as _, Result};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_json::json;
+use skiff_routes::agent::storage::MEASURE;
 use skiff_storage::exclusion::Exclusion;
-use skiff_storage::measured::{MeasureRequest, Measurement, TIMEOUT_MS};
+use skiff_storage::measured::{MeasureRequest, TIMEOUT_MS};
 use skiff_storage::spec::{COPIES, Membership, Phase, Spec};
 use skiff_storage_controller::faults::{ClockOffset, Decision, Detector, Machine, Report, Round};
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const REPLICATION_TIME: Duration = Duration::from_millis(300);
 const CALL_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS + 700);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     leader.leading.wait_for_view().await?;
     let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
     let client = client.fenced(leader.leading.term);
@@ -66,7 +67,7 @@ pub async fn run(leader: Leader) -> TaskResult {
 }
 
 struct Watcher<'l> {
-    leader: &'l Leader,
+    leader: &'l Leader<ReplicatedStorage>,
     client: Client,
     excluded: &'l watch::Sender<Option<Exclusion>>,
     /// The node whose monitor no client may use.
@@ -208,7 +209,7 @@ fn members(server: &ServerState, spec: &Spec) -> Vec<Machine> {
 
 async fn call(server: &ServerState, node: &str, request: MeasureRequest) -> Result<Report> {
     let sent_ms = Timestamp::now().as_millisecond();
-    let response = timeout(CALL_TIMEOUT, machines::call::<Measurement>(server, node, "measure", &json!(request))).await;
+    let response = timeout(CALL_TIMEOUT, machines::call(server, node, &MEASURE, &request)).await;
     let measurement = response.context("it did not respond in time")??;
 
     let clock = ClockOffset::of(&measurement, sent_ms, Timestamp::now().as_millisecond());

@@ -6,18 +6,19 @@
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::{Context as _, Result};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, Select, UserInfo};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
-use skiff_storage::observed::CephState;
+use skiff_routes::agent::storage::OBSERVE;
+use skiff_storage::replicated::DRIVER;
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status};
 use skiff_storage_controller::drain::Maintenance;
 use skiff_storage_controller::{World, blocked};
 use skiff_types::keys::DRAIN_GUARD;
 use skiff_types::meta;
-use skiff_types::replicated::DRIVER;
 use skiff_view::{Change, Changes, Key, View};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +34,7 @@ const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(15);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     let server = &leader.server;
     let client =
         leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
@@ -68,7 +69,7 @@ async fn wait_for_input(server: &ServerState, changes: &mut Receiver<Changes>) {
 }
 
 /// Returns the pause before the next round. The garbage collector deletes the guards with the CSIDriver.
-async fn round(server: &ServerState, client: &Client, is_unhealthy: bool) -> Result<Duration> {
+async fn round(server: &ReplicatedStorage, client: &Client, is_unhealthy: bool) -> Result<Duration> {
     if server.view.read().storage_machines().is_empty() {
         return Ok(IDLE_INTERVAL);
     }
@@ -135,7 +136,7 @@ pub async fn missing_copies(server: &ServerState) -> Result<Option<String>> {
 
 /// Collects what the decision needs, from Ceph and the machines themselves.
 pub async fn observe(server: &ServerState, spec: Spec) -> Maintenance {
-    let observed = timeout(CALL_TIMEOUT, machines::call_any::<CephState>(server, &spec, "observe", &Value::Null)).await;
+    let observed = timeout(CALL_TIMEOUT, machines::call_any(server, &spec, &OBSERVE, &())).await;
     let ceph = observed.context("Ceph did not respond").flatten().map_err(|error| format!("{error:#}"));
     let nodes = machines::sync(server, &spec, CALL_TIMEOUT).await;
 

@@ -3,11 +3,13 @@
 use super::{exclusions, machines, stored};
 use crate::ServerState;
 use crate::state::Leader;
+use crate::state::features::ReplicatedStorage;
 use anyhow::Result;
 use skiff_apiserver::{Client, UserInfo};
 use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
+use skiff_routes::agent::storage::COMMAND;
 use skiff_storage::exclusion::Exclusion;
 use skiff_storage::status::Health;
 use skiff_storage_controller::peering::PeeringWatch;
@@ -19,7 +21,7 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 
-pub async fn run(leader: Leader) -> TaskResult {
+pub async fn run(leader: Leader<ReplicatedStorage>) -> TaskResult {
     let server = &leader.server;
     let client =
         leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
@@ -55,7 +57,7 @@ struct Inputs {
 }
 
 /// `None` if storage is not enabled.
-fn inputs(leader: &Leader) -> Option<Inputs> {
+fn inputs(leader: &Leader<ReplicatedStorage>) -> Option<Inputs> {
     let view = leader.server.view.read();
     let spec_version = stored::version(&view)?;
     let liveness = leader.leading.liveness.borrow();
@@ -78,7 +80,7 @@ impl Peering {
         if !stuck.is_empty() {
             tracing::info!(groups = stuck.join(" "), "replicated storage: restarting the peering of stuck groups");
             let commands: Vec<_> = stuck.iter().map(|name| json!({"prefix": "pg repeer", "pgid": name})).collect();
-            if let Err(error) = machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await {
+            if let Err(error) = machines::call_any(server, &world.spec, &COMMAND, &commands).await {
                 tracing::warn!("replicated storage: cannot restart the peering: {error:#}");
             }
         }
@@ -87,7 +89,7 @@ impl Peering {
 }
 
 /// Takes one step, and returns the pause before the next.
-async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> Result<Duration> {
+async fn round(server: &ReplicatedStorage, client: &Client, peering: &mut Peering) -> Result<Duration> {
     let Some((spec, version)) = stored::load(client).await? else { return Ok(BUSY_INTERVAL) };
     stored::sync_driver(client, &server.view.read(), &spec).await?;
 
@@ -111,7 +113,7 @@ async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> 
     match step.action {
         Action::Wait => return Ok(BUSY_INTERVAL),
         Action::Store(spec) => stored::store(client, *spec, Some(&version)).await?,
-        Action::Run(commands) => machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await?,
+        Action::Run(commands) => machines::call_any(server, &world.spec, &COMMAND, &commands).await?,
         Action::DeleteSpec => stored::delete(client).await?,
     }
 
@@ -119,7 +121,7 @@ async fn round(server: &ServerState, client: &Client, peering: &mut Peering) -> 
     Ok(BUSY_INTERVAL)
 }
 
-pub fn metrics(server: &ServerState) -> String {
+pub fn metrics(server: &ReplicatedStorage) -> String {
     let is_leader = server.store.leadership().borrow().is_leader();
     let status = server.storage.borrow().clone();
     let Some(status) =

@@ -8,23 +8,25 @@ use crate::messaging::router::{Call, Router};
 use crate::operations::claims;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use skiff_api::status::Status;
 use skiff_apiserver::Client;
 use skiff_json::{Value, json};
 use skiff_maintenance::exclusion::{Activity, Kind};
+use skiff_routes::Endpoint;
+use skiff_routes::agent::volumes as of_agent;
 use skiff_routes::volumes::{self, MoveRequest};
 use skiff_routes::{Empty, Route};
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::volume_classes::Class;
-use skiff_types::volume_moves::{Amount, Move, MovedVolume, Phase, Survey, is_restoring};
+use skiff_storage::local_volumes::LocalVolume;
+use skiff_storage::volume_classes::Class;
+use skiff_storage::volume_moves::{Amount, Move, MovedVolume, Phase, is_restoring};
 use skiff_view::{Key, View};
 use std::sync::Arc;
 use std::time::Duration;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn routes(router: &mut Router) {
+pub(crate) fn routes(router: &mut Router<ServerState>) {
     router
         .json(&volumes::MOVE, async |call| {
             start(&call.server, &call.request, &call.user().name).await.map_err(conflict)
@@ -36,13 +38,13 @@ pub(crate) fn routes(router: &mut Router) {
     router.opaque(&volumes::PROBE, async |_| Err(Status::no_such_resource()));
     router.upload(&volumes::UPLOAD, upload);
 
-    router.opaque(&volumes::SURVEY, |call| call_node(call, "/volumes/survey"));
-    router.opaque(&volumes::UNDELETE, |call| call_node(call, "/volumes/undelete"));
-    router.opaque(&volumes::RESTORE, |call| call_node(call, "/volumes/restore"));
-    router.opaque(&volumes::FOLDER, |call| call_node(call, "/volumes/folder"));
-    router.opaque(&volumes::REPLICATED, |call| call_node(call, "/volumes/replicated"));
-    router.opaque(&volumes::REPLICATED_TRASH, |call| call_storage(call, "/volumes/replicated-trash"));
-    router.opaque(&volumes::REPLICATED_UNDELETE, |call| call_storage(call, "/volumes/replicated-undelete"));
+    router.opaque(&volumes::SURVEY, |call| call_node(call, &of_agent::SURVEY.endpoint));
+    router.opaque(&volumes::UNDELETE, |call| call_node(call, &of_agent::UNDELETE.endpoint));
+    router.opaque(&volumes::RESTORE, |call| call_node(call, &of_agent::RESTORE.endpoint));
+    router.opaque(&volumes::FOLDER, |call| call_node(call, &of_agent::FOLDER.endpoint));
+    router.opaque(&volumes::REPLICATED, |call| call_node(call, &of_agent::REPLICATED.endpoint));
+    router.opaque(&volumes::REPLICATED_TRASH, |call| call_storage(call, &of_agent::REPLICATED_TRASH.endpoint));
+    router.opaque(&volumes::REPLICATED_UNDELETE, |call| call_storage(call, &of_agent::REPLICATED_UNDELETE.endpoint));
 }
 
 /// JSON of another shape gets the same status as on the routes that a node serves.
@@ -54,22 +56,25 @@ fn malformed(error: &skiff_json::Error) -> Status {
     }
 }
 
-async fn call_node(call: Call<Value, String>, path: &'static str) -> Result<Value, Status> {
-    node::call(&call.server, &call.parameters, path, &call.request).await.map_err(conflict)
+async fn call_node(call: Call<ServerState, Value, String>, endpoint: &Endpoint) -> Result<Value, Status> {
+    node::call_opaque(&call.server, &call.parameters, endpoint, &call.request).await.map_err(conflict)
 }
 
-async fn call_storage(Call { server, request, .. }: Call<Value>, path: &'static str) -> Result<Value, Status> {
+async fn call_storage(
+    Call { server, request, .. }: Call<ServerState, Value>,
+    endpoint: &Endpoint,
+) -> Result<Value, Status> {
     let machine = node::storage_machine(&server, &server.view.read(), "").map_err(conflict)?;
-    node::call(&server, &machine, path, &request).await.map_err(conflict)
+    node::call_opaque(&server, &machine, endpoint, &request).await.map_err(conflict)
 }
 
-async fn upload(call: Call<Body, (String, String)>) -> Result<Reply<Empty>, Status> {
+async fn upload(call: Call<ServerState, Body, (String, String)>) -> Result<Reply<Empty>, Status> {
     let user = call.user().name;
     let Call { server, parameters: (node, copy), request: body, .. } = call;
-    let request = Request::post(format!("/restores/{copy}")).body(body).map_err(|error| conflict(error.into()))?;
+    let route = of_agent::UPLOAD.at(copy);
 
-    // An older client does not announce its restore.
-    let upload = node::while_alive(&server, &node, node::send(&server, &node, request));
+    // COMPAT(0.4): those clients do not announce their restore.
+    let upload = node::while_alive(&server, &node, node::upload(&server, &node, &route, body));
     claims::exclusively(&server, Activity::new(Kind::Restore, [&node]), &user, upload)
         .await
         .map(|_| Reply::json(&Empty {}))
@@ -200,7 +205,7 @@ async fn store_new(client: &Client, moving: &mut Move) -> anyhow::Result<()> {
     .await
 }
 
-/// Fails if a server does not know this route. As the leader, it would leave the work where it is.
+/// COMPAT(0.2): fails if a server does not know this route. As the leader, it would leave the work where it is.
 pub(crate) async fn check_servers<Q, R>(server: &ServerState, route: &Route<Q, R>) -> anyhow::Result<()> {
     for member in server.store.members().iter().filter(|member| member.id != server.store.id()) {
         let probe = relay::upload(server, &member.name, "system:skiff-volumes", route, Body::empty());
@@ -219,8 +224,8 @@ async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> 
         return Ok(());
     }
 
-    let directories: Vec<_> = moving.volumes.iter().map(|volume| &volume.directory).collect();
-    let source: Survey = node::call(server, &moving.from, "/volumes/survey", &directories).await?;
+    let directories: Vec<_> = moving.volumes.iter().map(|volume| volume.directory.clone()).collect();
+    let source = node::call(server, &moving.from, &of_agent::SURVEY, &directories).await?;
     for volume in &moving.volumes {
         if let Some(problem) = source.problems.get(&volume.directory) {
             bail!("{volume} cannot move: {problem}");
@@ -231,7 +236,7 @@ async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> 
         return Ok(());
     }
 
-    let target: Survey = node::call(server, &moving.to, "/volumes/survey", &json!([])).await?;
+    let target = node::call(server, &moving.to, &of_agent::SURVEY, &Vec::new()).await?;
     let needed: Amount = source.used.into_values().sum();
     ensure!(needed.fits_in(target.spare), "node {} has too little space; free some, or choose another node", moving.to);
     Ok(())

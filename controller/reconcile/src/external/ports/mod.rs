@@ -22,8 +22,8 @@ pub(super) use services::{
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use skiff_objects::ingress;
 use skiff_routing::Socket;
-use skiff_types::ports::{NODE_PORTS, OF_SKIFF, SPLITS_PORTS};
-use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
+use skiff_routing::ports::{NODE_PORTS, OF_SKIFF, SPLITS_PORTS};
+use skiff_storage::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_view::{Key, View};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,7 +197,7 @@ fn is_node_port((_, number): &Port) -> bool {
     u16::try_from(*number).is_ok_and(|number| NODE_PORTS.contains(&number))
 }
 
-/// Whether every agent that has registered is newer than 0.5.0.
+/// COMPAT(0.5): whether every agent that has registered is newer than that.
 pub(super) fn all_nodes_split_ports(view: &View) -> bool {
     let is_older = |node: &Node| {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
