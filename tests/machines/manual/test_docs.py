@@ -1,7 +1,7 @@
 """Runs the ```sh blocks of each tutorial and task page, in order, in one `bash -e` on a machine with no route out.
 
-A tutorial starts and stops its own cluster. A task page gets one from `skiff up`, with KUBECONFIG set. Images come
-from a stand-in for Docker Hub. test_docs_console.py runs the ```console blocks.
+Such a tutorial starts and stops its own cluster. A task page gets one from `skiff up`, with KUBECONFIG set. Images
+come from a stand-in for Docker Hub. test_docs_console.py runs the ```console blocks.
 """
 
 import os
@@ -18,7 +18,7 @@ from harness.tools import require_programs
 pytestmark = pytest.mark.long
 
 SH_PAGES = [page for page in PAGES if page.startswith(("tutorials/", "tasks/")) and blocks(page, "sh")]
-FAILOVER_PAGES = ("tutorials/failover", "tutorials/wordpress")
+ALONE_PAGES = ("tutorials/kubernetes", "tutorials/wordpress")
 PROGRAMS = ("curl", "jq", "openssl", "nft")
 
 # Overlays discard whatever a page writes to the repository, /etc or /tmp.
@@ -44,7 +44,7 @@ export KUBECONFIG=/var/lib/skiff/local/kubeconfig
 
 
 @pytest.mark.parametrize(
-    "page", [pytest.param(page, marks=pytest.mark.alone) if page in FAILOVER_PAGES else page for page in SH_PAGES]
+    "page", [pytest.param(page, marks=pytest.mark.alone) if page in ALONE_PAGES else page for page in SH_PAGES]
 )
 def test_commands_succeed(page, bench):
     commands = "\n".join(blocks(page, "sh"))

@@ -23,11 +23,9 @@ pytestmark = pytest.mark.long
 # The page, text that identifies the block, and the reason.
 CANNOT_RUN = [
     ("README", "cargo run", "builds Skiff and runs this suite"),
-    ("README", "skiff cluster create", "is the start of the production tutorial; see test_production.py"),
+    ("README", "skiff cluster create", "needs three rented machines; test_production.py runs it"),
     ("tasks/emergencies", "skiff backup restore", "is a block of tasks/backup-restore, and runs there"),
-    ("tutorials/first-cluster", ".ci/build", "builds Skiff"),
     ("tasks/client", "cargo install", "builds Skiff"),
-    ("tutorials/wordpress", "debian-base", "needs a Debian mirror"),
     ("tasks/alerts", "ntfy.sh", "needs an account at a receiver; see test_alerts.py"),
     ("tasks/alerts", "--url-file", "needs an account at a receiver; see test_alerts.py"),
     ("tasks/alerts", "hc-ping.com", "needs an account at a receiver; see test_alerts.py"),
@@ -43,7 +41,11 @@ CANNOT_RUN = [
     ("tasks/logs", "skiff logs", "follows a log without end; see test_kept_logs.py"),
     ("tasks/releases", "history --follow", "needs a running deploy; see test_compose_leader.py"),
     ("tasks/monitoring", "helm install", "needs the chart and images of kube-prometheus-stack"),
-    ("tasks/replicated-storage", "skiff storage enable", "needs a Debian mirror; the WordPress tutorial runs it"),
+    (
+        "tasks/replicated-storage",
+        "skiff storage enable",
+        "needs a Debian mirror; see test_storage_demo in test_docs.py",
+    ),
     ("tasks/replicated-storage", "skiff storage add", "needs five machines; see test_storage_maintenance.py"),
     ("tasks/backup-restore", "skiff storage disable", "needs replicated storage; see test_storage_data.py"),
     ("tasks/volumes", "--class replicated", "needs replicated storage; see test_storage_data.py"),
@@ -51,8 +53,8 @@ CANNOT_RUN = [
     ("tasks/moving-from-docker", "docker compose stop", "needs a Docker daemon"),
     ("tasks/networking", "firewall-cmd", "needs firewalld and D-Bus"),
 ]
-# test_production.py runs this page.
-PRODUCTION_TUTORIAL = "tutorials/production"
+# test_production.py runs these pages.
+RENTED_TUTORIALS = ("tutorials/one-machine", "tutorials/production")
 PROCEDURES = {}
 YES = "yes\n"
 DEPLOY_WEB = """
@@ -67,7 +69,7 @@ def runnable_blocks(page):
     return [block for block in blocks(page, "console") if not any(text in block for text in excluded)]
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if runnable_blocks(page) and page != PRODUCTION_TUTORIAL])
+@pytest.mark.parametrize("page", [page for page in PAGES if runnable_blocks(page) and page not in RENTED_TUTORIALS])
 def test_procedure_succeeds(page, bench):
     reader = Reader(bench, page)
     for name, text, _ in CANNOT_RUN:
@@ -134,13 +136,11 @@ def wait_for_shop_data(server):
 @procedure("tasks/cluster")
 def cluster_over_ssh(reader):
     reader.values["192.0.2.200"] = f"{SUBNET}.200"
+    local_cluster = reader.take("--merge-kubeconfig")
     reader.run_remaining(reader.workstation("host1", "host2", "host3", "host4"))
 
-
-@procedure("tutorials/first-cluster")
-def first_cluster(reader):
     reader.values["sudo skiff"] = "skiff"
-    assert " Ready" in reader.run(reader.machine("laptop"), "--merge-kubeconfig")
+    assert " Ready" in reader.type(reader.machine("laptop"), local_cluster)
 
 
 @procedure("tasks/install")

@@ -1,12 +1,13 @@
-"""Follows docs/tutorials/production.md on three rented machines, as a user without root.
+"""Follows docs/tutorials/one-machine.md and then production.md on rented machines, as a user without root.
 
 It runs once on machines with public addresses, and once on a cloud that translates them.
 
-The commands and files come from the page. The test only points them at stand-ins for the services on the internet, and
-makes the storage smaller.
+The commands and files come from the pages. The test only points them at stand-ins for the services on the internet,
+and makes the storage smaller.
 """
 
 import shutil
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -22,8 +23,9 @@ from harness.rented_shop import HOST, Customers, Host, HostBehindNat, RentedClus
 from harness.shop import PYTHON_MODULES
 from harness.storage import CEPH_IMAGE, ceph_archive
 
-PAGE = "tutorials/production"
-COMMANDS_MAX = 12
+FIRST_PAGE = "tutorials/one-machine"
+SECOND_PAGE = "tutorials/production"
+COMMANDS_MAX = 10
 TIMEOUT_SECONDS = 900
 # A rented machine has this file, and a test machine does not.
 SYSTEM_CAS = Path("/etc/ssl/certs/ca-certificates.crt")
@@ -34,12 +36,12 @@ def commands(page):
 
 
 class Developer:
-    """Types the page's commands in order, in a copy of the shop. `values` replaces text in commands and files."""
+    """Types the `remaining` commands in order, in a copy of the shop. `values` replaces text in commands and files."""
 
     def __init__(self, laptop, values):
         self.laptop = laptop
         self.values = values
-        self.remaining = commands(PAGE)
+        self.remaining = []
         self.dir = shutil.copytree(ROOT / "manifests/shop", laptop.home / "shop")
 
     def fill_in(self, text):
@@ -48,8 +50,13 @@ class Developer:
         return text
 
     def save(self, path, language, extra=""):
-        (block,) = blocks(PAGE, language)
+        (block,) = blocks(FIRST_PAGE, language)
         path.write_text(self.fill_in(block) + extra)
+
+    def edit_title(self, old, new):
+        settings = self.dir / "app/settings.py"
+        assert old in settings.read_text()
+        settings.write_text(settings.read_text().replace(old, new))
 
     def type_next(self, expected):
         command = self.remaining.pop(0)
@@ -64,12 +71,52 @@ class Developer:
         return done.stdout
 
 
-def prepare_names(provider, cloudflare):
-    """Creates the reader's SSH aliases and A records, and lets the laptop resolve the API's name."""
+@dataclass
+class Internet:
+    """The stand-ins for the providers and services that the tutorials use."""
+
+    provider: Provider
+    bind: Bind
+    cloudflare: Cloudflare
+    pebble: Pebble
+    bucket: mock_bucket.Bucket
+    receiver: Receiver
+
+    @classmethod
+    def start(cls, bench, kind):
+        provider = Provider(bench, kind=kind)
+        for host in provider.hosts:
+            host.sh(f"mkdir -p {SYSTEM_CAS.parent}; cat >{SYSTEM_CAS}", input=SYSTEM_CAS.read_text())
+
+        enter = bench.after_halt.enter_context
+        bind = enter(Bind(*on(bench)))
+        cloudflare = enter(Cloudflare(*on(bench), bind))
+        pebble = enter(Pebble(*on(bench), f"{GATEWAY}:53"))
+        return cls(provider, bind, cloudflare, pebble, enter(mock_bucket.serving(bench)), enter(Receiver(bench)))
+
+    def developer(self):
+        """A developer who has prepared the shop's folder, as the first tutorial describes."""
+        values = {
+            "--https": " ".join(self.pebble.flags),
+            "storage enable": f"storage enable --image={CEPH_IMAGE} --size=4Gi --timeout=5m",
+            "--volume-size 2Gi": "--volume-size 512Mi",
+            "enable cloudflare": f"enable cloudflare --endpoint={self.cloudflare.url}/client/v4 --propagation=1",
+            "https://s3.example.com": f"http://{GATEWAY}:{mock_bucket.PORT}",
+            "https://ntfy.sh/TOPIC": self.receiver.url(),
+            "example.com": ZONE,
+        }
+        developer = Developer(self.provider.laptop, values)
+        developer.save(developer.dir / ".env", "ini")
+        (developer.dir / "db_password").write_text("blue-marlin\n")
+        return developer
+
+
+def prepare_names(provider, cloudflare, site_hosts):
+    """Creates the reader's SSH aliases and the A records of `site_hosts`, and lets the laptop resolve the API's name."""
     for number, host in enumerate(provider.hosts, 1):
         provider.laptop.alias(f"host{number}", host)
 
-    records = [{"name": HOST, "type": "A", "content": host.outer_address(), "ttl": 60} for host in provider.hosts]
+    records = [{"name": HOST, "type": "A", "content": host.outer_address(), "ttl": 60} for host in site_hosts]
     cloudflare.batch({"posts": [{**record, "proxied": False} for record in records]})
 
     # The laptop mounts each of its programs at that name, and an absolute name is outside its folder.
@@ -80,8 +127,7 @@ def prepare_names(provider, cloudflare):
     provider.laptop.programs["/etc/hosts"] = str(hosts_file)
 
 
-def import_images(bench, cluster):
-    cluster.skiff("image", "import", ceph_archive())
+def import_shop_images(bench, cluster):
     cluster.skiff("image", "import", host_images.python(bench.dir, "python:3.13-slim", PYTHON_MODULES))
     cluster.skiff("image", "import", postgres.build_hub_image(bench.dir, "postgres:17"))
 
@@ -111,12 +157,13 @@ def deploy_from_ci(developer):
 
     for secret in (".env", "db_password"):
         (developer.dir / secret).unlink()
-    settings = developer.dir / "app/settings.py"
-    settings.write_text(settings.read_text().replace("Print shop", "Poster shop"))
+    developer.edit_title("Print shop", "Frame shop")
     developer.type_next("--kubeconfig ci.kubeconfig")
 
 
-def pull_the_plug(developer, provider, cluster, bind, pebble, receiver):
+def pull_the_plug(developer, internet, cluster, first_orders):
+    provider, pebble, receiver = internet.provider, internet.pebble, internet.receiver
+
     # Docker Hub's image syncs a new database, which its stand-in omits.
     developer.type("skiff compose exec -T db busybox sync -f /var/lib/postgresql/data")
     cluster.wait_for_health(timeout=300)
@@ -126,7 +173,7 @@ def pull_the_plug(developer, provider, cluster, bind, pebble, receiver):
 
     victim.power_off()
     survivors = {host.outer_address() for host in provider.hosts if host is not victim}
-    wait_until("DNS lists only the survivors", lambda: bind.lookup(HOST) == survivors, pause=1)
+    wait_until("DNS lists only the survivors", lambda: internet.bind.lookup(HOST) == survivors, pause=1)
 
     def is_about_victim(status):
         return lambda message: message["status"] == status and victim.name in message["text"]
@@ -142,63 +189,101 @@ def pull_the_plug(developer, provider, cluster, bind, pebble, receiver):
 
     select = "from database import query; print(*(row[0] for row in query('select name from orders')))"
     stored = set(developer.type(f'skiff compose exec -T web python3 -c "{select}"').split())
-    assert {order.name for order in before.orders + after.orders if order.name} <= stored
+    assert {order.name for order in first_orders + before.orders + after.orders if order.name} <= stored
 
 
-def test_the_tutorial_is_short_and_the_readme_shows_its_start():
-    assert len(commands(PAGE)) <= COMMANDS_MAX
-    assert "\n".join(commands(PAGE)[:3]) + "\n" in blocks("README", "console")
+def put_the_shop_online(developer, internet):
+    """Follows the first tutorial, and returns the orders that customers placed on its one machine."""
+    provider, pebble = internet.provider, internet.pebble
+    developer.remaining = commands(FIRST_PAGE)
+    developer.type_next("cluster create")
+    import_shop_images(provider.bench, RentedCluster(provider.laptop, provider.hosts[:1]))
+
+    assert f"https://{HOST}" in developer.type_next("compose up")
+    assert "worker" in developer.type_next("compose ps")
+    wait_for_title(provider, pebble, "Print shop")
+
+    developer.edit_title("Print shop", "Poster shop")
+    developer.type_next("compose up")
+    wait_for_title(provider, pebble, "Poster shop")
+    developer.type_next("rollback")
+    wait_for_title(provider, pebble, "Print shop")
+    developer.edit_title("Poster shop", "Print shop")
+
+    back_up(developer, internet.bucket)
+    developer.type_next("alerts add")
+    assert developer.remaining == []
+
+    customers = Customers(provider, pebble, Resolver())
+    with customers.shopping():
+        customers.wait_for_orders(1)
+    return customers.orders
+
+
+def grow_to_three_machines(developer, internet):
+    """Follows the commands of the second tutorial, and returns the cluster."""
+    provider, bind = internet.provider, internet.bind
+    developer.remaining = commands(SECOND_PAGE)
+    assert "has 3 servers" in developer.type_next("cluster add")
+    cluster = RentedCluster(provider.laptop, provider.hosts)
+
+    cluster.skiff("image", "import", ceph_archive())
+    developer.type_next("storage enable")
+    developer.type_next("volume move shop/database")
+    developer.type_next("volume move shop/uploads")
+    developer.type_next("--storage-class replicated")
+    claims = cluster.get("/api/v1/namespaces/shop/persistentvolumeclaims")["items"]
+    assert {claim["spec"]["storageClassName"] for claim in claims} == {"replicated"}
+    wait_for_title(provider, internet.pebble, "Print shop")
+
+    shutil.copy(internet.cloudflare.token_file, provider.laptop.home / "dns-token")
+    developer.type_next("dns enable")
+    public_addresses = {host.outer_address() for host in provider.hosts}
+    assert bind.lookup(f"_skiff.{HOST}", "TXT")
+    assert bind.lookup(HOST) == bind.lookup(f"cluster.{ZONE}") == public_addresses
+
+    deploy_from_ci(developer)
+    wait_for_title(provider, internet.pebble, "Frame shop")
+    assert developer.remaining == []
+    return cluster
+
+
+@pytest.mark.parametrize("page", [FIRST_PAGE, SECOND_PAGE])
+def test_the_tutorial_is_short(page):
+    assert len(commands(page)) <= COMMANDS_MAX
 
 
 @pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("kind", [Host, HostBehindNat], ids=["public", "behind-nat"])
-def test_the_tutorial_leads_to_production(bench, kind):
-    provider = Provider(bench, kind=kind)
-    enter = bench.after_halt.enter_context
-    bind = enter(Bind(*on(bench)))
-    cloudflare = enter(Cloudflare(*on(bench), bind))
-    pebble = enter(Pebble(*on(bench), f"{GATEWAY}:53"))
-    bucket = enter(mock_bucket.serving(bench))
-    receiver = enter(Receiver(bench))
-    prepare_names(provider, cloudflare)
-    for host in provider.hosts:
-        host.sh(f"mkdir -p {SYSTEM_CAS.parent}; cat >{SYSTEM_CAS}", input=SYSTEM_CAS.read_text())
+def test_the_tutorials_lead_from_one_machine_to_production(bench, kind):
+    internet = Internet.start(bench, kind)
+    prepare_names(internet.provider, internet.cloudflare, internet.provider.hosts[:1])
+    developer = internet.developer()
 
-    values = {
-        "--https": " ".join(pebble.flags),
-        "storage enable": f"storage enable --image={CEPH_IMAGE} --size=4Gi --timeout=5m",
-        "--volume-size 2Gi": "--volume-size 512Mi",
-        "enable cloudflare": f"enable cloudflare --endpoint={cloudflare.url}/client/v4 --propagation=1",
-        "https://s3.example.com": f"http://{GATEWAY}:{mock_bucket.PORT}",
-        "https://ntfy.sh/TOPIC": receiver.url(),
-        "example.com": ZONE,
-    }
-    developer = Developer(provider.laptop, values)
-    developer.save(developer.dir / ".env", "ini")
-    (developer.dir / "db_password").write_text("blue-marlin\n")
-    shutil.copy(cloudflare.token_file, provider.laptop.home / "dns-token")
+    first_orders = put_the_shop_online(developer, internet)
+    cluster = grow_to_three_machines(developer, internet)
+    pull_the_plug(developer, internet, cluster, first_orders)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.timeout(1800)
+def test_the_readme_starts_the_shop_on_three_machines(bench):
+    internet = Internet.start(bench, Host)
+    provider = internet.provider
+    prepare_names(provider, internet.cloudflare, provider.hosts)
+    developer = internet.developer()
+    (recipe,) = (block for block in blocks("README", "console") if "cluster create" in block)
+    developer.remaining = recipe.splitlines()
 
     developer.type_next("cluster create")
     cluster = RentedCluster(provider.laptop, provider.hosts)
-    import_images(bench, cluster)
+    cluster.skiff("image", "import", ceph_archive())
+    import_shop_images(bench, cluster)
     developer.type_next("storage enable")
+
     assert f"https://{HOST}" in developer.type_next("compose up")
-    wait_for_title(provider, pebble, "Print shop")
-
-    developer.type_next("dns enable")
-    public_addresses = {host.outer_address() for host in provider.hosts}
-    assert bind.lookup(f"_skiff.{HOST}", "TXT")
-    assert bind.lookup(HOST) == bind.lookup(f"cluster.{ZONE}") == public_addresses
-
-    back_up(developer, bucket)
-    developer.type_next("alerts add")
-
-    deploy_from_ci(developer)
-    wait_for_title(provider, pebble, "Poster shop")
-    developer.type_next("rollback")
-    wait_for_title(provider, pebble, "Print shop")
     assert developer.remaining == []
-
-    pull_the_plug(developer, provider, cluster, bind, pebble, receiver)
+    wait_for_title(provider, internet.pebble, "Print shop")
