@@ -1,4 +1,4 @@
-"""Every link within the repository leads to a file and a heading, and the manual's index lists every page."""
+"""Every link within the repository leads to a file and a heading, and an index lists every page."""
 
 import re
 from pathlib import Path
@@ -41,6 +41,19 @@ def test_no_link_leaves_the_book() -> None:
     assert outside == []
 
 
-def test_the_index_lists_every_page() -> None:
-    listed = {target for target, _ in links(PAGES["SUMMARY"])}
-    assert set((ROOT / "docs").rglob("*.md")) - listed == {PAGES["SUMMARY"]}
+def listed(index: str) -> set[Path]:
+    """The pages in an index's lists, which are those that the book renders."""
+    entries = re.findall(r"^(?: *- |\d+\. )?\[.+\]\((.+)\)$", prose(PAGES[index]), re.MULTILINE)
+    return {(PAGES[index].parent / entry).resolve() for entry in entries}
+
+
+def test_an_index_lists_every_page() -> None:
+    pages = listed("SUMMARY") | listed("internals/README") | listed("decisions/README")
+    assert set((ROOT / "docs").rglob("*.md")) - pages == {PAGES["SUMMARY"]}
+
+
+def test_the_users_index_ends_with_its_only_page_for_contributors() -> None:
+    """book.toml adds the other pages for contributors below the last entry."""
+    for_contributors = {page for page in listed("SUMMARY") if page.parent.name in ("internals", "decisions")}
+    assert for_contributors == {PAGES["internals/README"]}
+    assert links(PAGES["SUMMARY"])[-1] == (PAGES["internals/README"], "")
