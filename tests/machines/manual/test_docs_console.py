@@ -371,7 +371,8 @@ def high_availability(reader):
 @procedure("tasks/upgrade")
 def upgrade(reader):
     s1 = reader.server()
-    for binary, text in (("skiff", "--dry-run"), ("target/release/skiff", "daemon-reload")):
+    by_hand = re.search(r"install -m 755 (\S+)", "".join(blocks(reader.page, "console")))[1]
+    for binary, text in (("skiff", "--dry-run"), (by_hand, "daemon-reload")):
         save_release(s1, binary)
         reader.run(s1, text)
         wait_for_agent(s1, "s1")
