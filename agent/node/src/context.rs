@@ -62,6 +62,7 @@ impl Agent {
         node_ips: Vec<IpAddr>,
         runtime: Runtime,
         link: Link,
+        is_new: bool,
     ) -> anyhow::Result<&'static Agent> {
         let dir = link.dir();
         let welcome = link.welcome(dir).await?;
@@ -70,7 +71,7 @@ impl Agent {
         let mounts = volumes::open(&options.node, &options.data_dir, &link)?;
         let retention = options.settings.volume_trash_retention;
         let storage = NodeStorage::open(dir, &options.node, node_ips[0], mounts.dir.clone(), retention)?;
-        let encryption = EncryptionSwitch::open(dir, options.network.overlay());
+        let encryption = EncryptionSwitch::open(dir, options.network.overlay(), is_new);
 
         let agent = Agent {
             network: start_network(&options, dir, &node_ips, &welcome, encryption.overlay()).await?,

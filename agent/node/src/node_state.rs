@@ -113,7 +113,8 @@ impl AppliedState<'_> {
         self.report_policy_warnings();
 
         // Before the routes, so that a machine that joins an encrypted cluster sends nothing in clear text.
-        let encryption = agent.encryption.follow(&agent.network, self.derived.encryption).await;
+        let order = agent.encryption.order(self.derived.encryption, self.derived.do_servers_encrypt);
+        let encryption = agent.encryption.follow(&agent.network, order).await;
 
         let begun = Instant::now();
         let routes = self.apply_routes(now).await.context("could not set routes to other nodes");

@@ -50,6 +50,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     tasks.spawn_once("reaper", process::reap_inherited_children()?.map(Ok));
 
     let enrolled = enrol::enrol(&dir, &options).await?;
+    let is_new = enrolled.is_new;
     let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
     let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
     let runtime = open_runtime(&options, &dir)?;
@@ -66,7 +67,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     spawn_link_tasks(&tasks.with(link.clone()), started.clone());
 
-    let agent = Agent::open(options, node_ips, runtime, link).await?;
+    let agent = Agent::open(options, node_ips, runtime, link, is_new).await?;
     let tasks = tasks.with(agent);
     peers::enable_fetching(agent)?;
     agent.link.enable_probes(agent.ports());

@@ -48,7 +48,9 @@ def proxy_address(machine):
 @pytest.mark.parametrize("overlay", ["auto", "vxlan", "wireguard"])
 def test_a_pod_sees_each_proxy_at_a_private_address_that_counts_as_its_node(bench, overlay):
     flags = [f"--overlay={overlay}"]
-    cluster = Cluster(bench, agents=1, server_flags=flags, agent_flags=flags, kind=Public)
+    # A machine that joins a cluster with WireGuard needs no flag.
+    agent_flags = [] if overlay == "wireguard" else flags
+    cluster = Cluster(bench, agents=1, server_flags=flags, agent_flags=agent_flags, kind=Public)
     pod = web_pod(nodeName="s1")
     command = pod["containers"][0]["command"]
     program = (

@@ -20,6 +20,8 @@ pub struct Enrolled {
     pub servers: Vec<String>,
     /// `host:port` from `--server`, which may be a NAT gateway or a load balancer.
     pub given: String,
+    /// Whether this process has joined the cluster, instead of loading an identity.
+    pub is_new: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,7 +64,7 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
         let servers = if servers.is_empty() { vec![configured.clone()] } else { servers };
         // An expiring or expired certificate is accepted too: it is renewed with the key once a server responds. An
         // expired token must not block startup.
-        return Ok(Enrolled { ca, own: node_cert, servers, given: configured });
+        return Ok(Enrolled { ca, own: node_cert, servers, given: configured, is_new: false });
     }
 
     let configured = configured?;
@@ -86,6 +88,7 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
         own: CertPair { certificate: response.certificate, key: key_pem },
         servers,
         given: configured,
+        is_new: true,
     })
 }
 

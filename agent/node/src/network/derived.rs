@@ -48,6 +48,8 @@ pub struct DerivedNetworkState {
     proxies: Arc<[NodeProxy]>,
     /// The strongest order on any Node.
     pub encryption: Option<Order>,
+    /// Whether some servers have a node, and each of those has a WireGuard key.
+    pub do_servers_encrypt: bool,
 }
 
 /// A node's addresses and pod ranges.
@@ -94,6 +96,11 @@ impl NodeAddresses {
     }
 }
 
+fn do_servers_encrypt<'n>(nodes: impl Iterator<Item = &'n NodeAddresses>) -> bool {
+    let mut servers = nodes.filter(|node| node.is_server).filter_map(|node| node.peer.as_ref()).peekable();
+    servers.peek().is_some() && servers.all(|server| server.key.is_some())
+}
+
 impl DerivedNetworkState {
     /// Creates an empty state. `ranges` are the cluster's CIDRs.
     pub fn new(node: String, ranges: Vec<Cidr>) -> DerivedNetworkState {
@@ -113,6 +120,7 @@ impl DerivedNetworkState {
             peers: Arc::default(),
             proxies: Arc::default(),
             encryption: None,
+            do_servers_encrypt: false,
         }
     }
 
@@ -284,6 +292,8 @@ impl DerivedNetworkState {
 
         if has_moved {
             self.encryption = self.nodes.values().filter_map(|node| node.encryption).max();
+            self.do_servers_encrypt = do_servers_encrypt(self.nodes.values());
+
             let others = self.nodes.iter().filter(|(name, _)| **name != self.local_node.node);
             self.peers = Arc::new(others.filter_map(|(_, node_addresses)| node_addresses.peer.clone()).collect());
 
