@@ -2,14 +2,14 @@
 
 use crate::fields::Fields;
 use crate::inert::{Claim, Restraint, make_inert};
-use crate::load::{self, Project};
+use crate::load::Project;
 use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, PART_OF_LABEL, dns_label, hash};
 use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
 use crate::{
-    addresses, colocation, conceal, container, devices, false_spaces, files, jobs, lost_variables, network, ports,
-    pre_start, schedules, security, service_names, shared_pods, sites, traefik, ulimits, unconcealed, unsupported,
-    volumes, volumes_from, workload,
+    addresses, colocation, conceal, container, devices, false_spaces, files, lost_variables, network, ports, pre_start,
+    schedules, security, service_names, shared_pods, sites, traefik, ulimits, unconcealed, unsupported, volumes,
+    volumes_from, workload,
 };
 use anyhow::ensure;
 use skiff_compose_proto::annotations::KEEP_FILES;
@@ -166,9 +166,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
         ensure!(is_mounted, "--rebind: no service mounts {}", path.display());
     }
     let false_spaces = project.files().iter().filter_map(|file| false_spaces::warning(file));
-    // The merged document has no extensions.
-    let misplaced_jobs = project.files().iter().filter_map(|file| jobs::misplaced_warning(&load::parse(file).ok()?.0));
-    for warning in false_spaces.chain(misplaced_jobs) {
+    for warning in false_spaces.chain(project.misplaced_jobs.iter().cloned()) {
         context.warn_of_key(warning);
     }
     lost_variables::check(&mut context);

@@ -48,6 +48,8 @@ pub struct Project {
     pub(crate) explicit: BTreeMap<String, String>,
     /// Whether `.env`, or a file in its place, applies.
     pub(crate) has_env_file: bool,
+    /// A warning for each file with a job under a misspelled key, which the merged document no longer has.
+    pub(crate) misplaced_jobs: Vec<String>,
     files: Vec<PathBuf>,
 }
 
@@ -305,8 +307,12 @@ impl Source {
         let has_env_file = !env_files.is_empty() || dir.join(".env").is_file();
 
         let mut name = dir.file_name().map_or("default".into(), |name| name.to_string_lossy().into_owned());
+        let mut misplaced_jobs = Vec::new();
         for file in &files {
-            if let Some(declared_name) = scalar(&parse(file)?.0["name"]) {
+            let (document, _) = parse(file)?;
+            misplaced_jobs.extend(jobs::misplaced_warning(&document));
+
+            if let Some(declared_name) = scalar(&document["name"]) {
                 name = variables.interpolate(&declared_name).with_context(|| format!("{}: name", file.display()))?;
             }
         }
@@ -324,6 +330,7 @@ impl Source {
                 overridden: Vec::new(),
                 explicit: BTreeMap::new(),
                 has_env_file,
+                misplaced_jobs,
                 files: files.clone(),
             },
             files,
@@ -358,7 +365,7 @@ fn with_env_files(outer: &Variables, files: &[PathBuf], dir: &Path) -> anyhow::R
     Ok(variables)
 }
 
-pub(crate) fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
+fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
     let text = skiff_base::text::read(file).with_context(|| format!("reading {}", file.display()))?;
     parse_text(file, &text).map_err(|error| false_spaces::blame(file, error))
 }
