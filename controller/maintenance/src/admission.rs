@@ -2,7 +2,7 @@
 
 use crate::exclusion::{Activity, Kind};
 use crate::observations::{Needs, World};
-use crate::procedures::{Procedure, Proposal, Refusal};
+use crate::procedures::{Procedure, Proposal, Refusal, evicted_pods};
 use crate::reboot::{Reboot, plan};
 use crate::record::{Claim, Record, Requester, Work};
 use crate::removal::{self, Departure};
@@ -18,7 +18,8 @@ const OPEN_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Accepted {
     pub plan: Plan,
-    /// The pods that a rebalance would move. A requester who may not evict them must not hold up other work.
+    /// The pods that a drain or a rebalance would move. A requester who may not evict them all must not cordon a node,
+    /// move only some, or hold up other work.
     pub moved_pods: Vec<Key>,
 }
 
@@ -104,8 +105,9 @@ pub fn submit(
     }
 
     let (mut work, mut lines) = begin(request, *dry_run, world)?;
-    let moved_pods = match &work {
-        Work::Procedure(Procedure::Rebalance(rebalancing)) => {
+    let moved_pods = match (request, &work) {
+        (Request::Drain(drain), _) => evicted_pods(&drain.node, world.view, world.now),
+        (_, Work::Procedure(Procedure::Rebalance(rebalancing))) => {
             rebalancing.steps.moves.iter().map(|planned| planned.pod()).collect()
         }
         _ => Vec::new(),

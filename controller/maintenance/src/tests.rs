@@ -486,3 +486,20 @@ fn only_a_reservation_that_a_round_did_not_know_drops_its_effect() {
         assert_eq!(effects.len(), expected, "{known} then {present}");
     }
 }
+
+#[test]
+fn a_drain_needs_the_right_to_evict_the_pods_that_leave() {
+    for (kind, node, expected) in
+        [("ReplicaSet", "a1", &["d/work"][..]), ("DaemonSet", "a1", &[]), ("ReplicaSet", "a2", &[])]
+    {
+        let mut cluster = Cluster::new();
+        cluster.add_pod(kind);
+        let start = Start { request: Request::Drain(DrainRequest { force: true, ..drain(node) }), dry_run: false };
+
+        let accepted =
+            cluster.with_world(|record, world| submit(record, &start, &Requester::default(), world)).unwrap();
+
+        let moved: Vec<_> = accepted.moved_pods.iter().map(Key::to_string).collect();
+        assert_eq!(moved, expected, "a pod of a {kind}, and a drain of {node}");
+    }
+}

@@ -81,6 +81,7 @@ def test_the_leader_has_only_the_rights_of_the_requester(bench):
     grant(cluster, "cordons", "patch", "nodes")
     assert '"ann" cannot create resource "pods/eviction"' in rejection(laptop, *DRAIN, "a1")
     assert len(cluster.pods("web")) == 1 and nodes_of(cluster, "web") == ["a1"]
+    assert not cluster.get("/api/v1/nodes/a1")["spec"].get("unschedulable")
 
     grant(cluster, "evictions", "create", "pods/eviction")
     with visitors(cluster) as traffic:

@@ -72,6 +72,15 @@ pub struct NodeDrain {
     fewest_pods: Option<usize>,
 }
 
+/// The pods that a drain would evict if it began now.
+pub(crate) fn evicted_pods(node: &str, view: &View, now: Timestamp) -> Vec<Key> {
+    let cost = cost(view, &Question::new(Disruption::Drain, node, now));
+    let evicted =
+        cost.pods.iter().filter(|cost| !matches!(cost.fate, Fate::WithNode | Fate::Terminating | Fate::Finishes));
+
+    evicted.map(|cost| Key::clone(&cost.pod.identity.key)).collect()
+}
+
 impl NodeDrain {
     pub(crate) fn plan(
         request: &DrainRequest,

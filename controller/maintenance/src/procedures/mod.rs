@@ -18,6 +18,7 @@ mod upgrade;
 mod volumes;
 
 pub use drain::NodeDrain;
+pub(crate) use drain::evicted_pods;
 pub use procedure::{Procedure, Proposal};
 pub use rebalance::Rebalancing;
 pub use round::{CallError, Effect, Failure, Refusal, Response, Results, Round, has_lasted};

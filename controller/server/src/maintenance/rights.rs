@@ -39,7 +39,7 @@ pub fn needs_administrator(request: &Request) -> bool {
     }
 }
 
-/// Each eviction is authorized when the leader sends it.
+/// [`may_evict`] checks the planned evictions, and each is authorized again when the leader sends it.
 pub async fn may_start(may: &PermissionCheck, request: &Request, dry_run: bool) -> bool {
     match request {
         _ if needs_administrator(request) => is_administrator(may).await,
