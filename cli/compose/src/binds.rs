@@ -3,7 +3,7 @@
 use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
-use crate::{claims, code_folders, earlier, files, spelling};
+use crate::{claims, code_folders, files, migration, spelling};
 use skiff_compose_proto::folders::{COPIES, is_system_path};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -254,11 +254,11 @@ impl Request<'_> {
     /// The place that a release without records chose, for a service that cannot run on this machine.
     fn place_beside_volumes(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Place>> {
         let settings = context.settings;
-        let node = earlier::other_node_of(context, self.source).filter(|_| !self.is_rebound(context));
+        let node = migration::other_node_of(context, self.source).filter(|_| !self.is_rebound(context));
         let Some(node) = node.filter(|_| settings.node.is_none()) else { return Ok(None) };
 
         if !self.is_relative {
-            return Ok(earlier::was_on_any_node(self.source).then(|| Place::Node(node.clone())));
+            return Ok(migration::was_on_any_node(self.source).then(|| Place::Node(node.clone())));
         }
         if settings.own_node.is_none() || !self.source.exists() || files::read(self.source)?.is_none() {
             return Ok(None);

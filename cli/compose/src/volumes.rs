@@ -6,7 +6,7 @@ use crate::merge::absolute;
 use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, Folder, HOSTNAME};
 use crate::record::Place;
-use crate::{claims, earlier, files, unsupported};
+use crate::{claims, files, migration, unsupported};
 use anyhow::{bail, ensure};
 use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_compose_proto::folders::{NODE_VOLUMES, is_system_path};
@@ -78,7 +78,7 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
         }
         if mounts.iter().any(covers_target)
             || keep_deployed_mount(context, draft, &target)?
-            || earlier::folder_holds_volume(context, draft, &target)
+            || migration::folder_holds_volume(context, draft, &target)
         {
             draft.service.mounted_image_volumes.push(target);
             continue;

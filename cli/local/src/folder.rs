@@ -1,12 +1,11 @@
 //! A local cluster's directory: its manifest and the entries that it owns.
 //!
 //! The user chooses the directory, so it is never deleted recursively. A new cluster needs an empty one, and removal
-//! deletes a fixed list of entries. COMPAT(0.1): those releases wrote no manifest and accepted any directory, so their
-//! clusters are recognised by the supervisor's spec file.
+//! deletes a fixed list of entries.
 
+use crate::migration::{self, FoundCluster, has_run};
 use crate::plan;
 use crate::publish::PublishedPort;
-use crate::spec::SupervisorSpec;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use skiff_base::atomic::{AtomicFile, Durability};
@@ -19,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 /// The supervisor's socket.
 pub const SOCKET: &str = "supervisor.sock";
-/// The supervisor's [`SupervisorSpec`].
+/// The supervisor's [`crate::spec::SupervisorSpec`].
 pub const SPEC: &str = "supervisor.json";
 /// The supervisor's output.
 pub const LOG: &str = "supervisor.log";
@@ -83,7 +82,13 @@ impl Folder {
             let manifest = skiff_json::from_slice(&bytes);
             Some(manifest.with_context(|| format!("{} is corrupt; delete it to have it rebuilt", file.display()))?)
         } else {
-            infer_manifest(dir)
+            let found = migration::find_cluster(dir, &dir.join(SPEC));
+            found.map(|FoundCluster { servers, agents, port }| Manifest {
+                servers,
+                agents,
+                port,
+                ..Manifest::default()
+            })
         };
         Ok(manifest.map(|manifest| Folder { dir: dir.to_owned(), manifest }))
     }
@@ -213,29 +218,6 @@ fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
         ignore_not_found(fs::remove_dir(dir), dir)?;
     }
     Ok(())
-}
-
-/// COMPAT(0.1): rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of those releases created.
-fn infer_manifest(dir: &Path) -> Option<Manifest> {
-    let spec: SupervisorSpec = skiff_json::from_slice(&fs::read(dir.join(SPEC)).ok()?).ok()?;
-    if !plan::is_cluster_name(&spec.instance) {
-        return None;
-    }
-
-    let count = |kind: char| (1..).take_while(|number| has_run(dir, &format!("{kind}{number}"))).count();
-    let kubeconfig = fs::read_to_string(dir.join("kubeconfig")).unwrap_or_default();
-    let port = kubeconfig.split_once("https://127.0.0.1:").and_then(|(_, rest)| {
-        let digits = rest.split(|character: char| !character.is_ascii_digit()).next()?;
-        digits.parse().ok()
-    });
-
-    Some(Manifest { servers: count('s'), agents: count('a'), port: port.unwrap_or(0), ..Manifest::default() })
-}
-
-/// Whether a node of this name has left its log and its data in the folder.
-fn has_run(dir: &Path, node: &str) -> bool {
-    let data = if plan::is_server(node) { "server" } else { "agent" };
-    dir.join(format!("{node}.log")).is_file() && dir.join(node).join(data).is_dir()
 }
 
 fn node_names(servers: usize, agents: usize) -> Vec<String> {

@@ -27,6 +27,7 @@ mod forward;
 mod frame;
 mod host;
 mod launch;
+mod migration;
 pub mod plan;
 mod publish;
 pub mod registry;

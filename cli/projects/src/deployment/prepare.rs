@@ -14,8 +14,9 @@ use crate::progress::progress_of;
 use crate::project::author;
 use crate::project::source::{ProjectSource, Selection};
 use crate::project::survey::Survey;
+use crate::releases::migration::add_missing_digests;
 use crate::releases::{Cause, Releases};
-use crate::volumes::{earlier, edits, fill, growth, provision};
+use crate::volumes::{edits, fill, growth, migration, provision};
 use anyhow::{Context as _, ensure};
 use skiff_base::escape::Escape as _;
 use skiff_compose::{Conversion, Image, OneOff, Project, Record, Settings, copies, dns_label, pins};
@@ -49,8 +50,8 @@ async fn fit_to_live(
     conversion: &mut Conversion,
 ) -> anyhow::Result<()> {
     if !changes.force_recreate && !changes.renew_anon_volumes && !changes.no_recreate {
-        earlier::ensure_no_files_are_lost(objects, survey, conversion).await?;
-        earlier::keep_replicas(objects, survey, conversion).await?;
+        migration::ensure_no_files_are_lost(objects, survey, conversion).await?;
+        migration::keep_replicas(objects, survey, conversion).await?;
     }
 
     pins::pin_images(conversion, &settings.deployed);
@@ -226,7 +227,7 @@ impl<'a> Deployment<'a> {
         flags.record.may_predate_records = is_new.then_some(false);
         let mut settings = complete(&survey, &project, flags)?;
         let releases = releases?.adopt(objects, &survey.live, options.is_dry_run).await?;
-        releases.complete(&mut settings.record);
+        add_missing_digests(releases.recorded(), &mut settings.record);
         settings.record.builds_in_namespace |= deployers::is_deployer(&user);
         settings.record.builds_in_namespace &= options.build != BuildPolicy::Never;
         settings.record.origin = Some(origin);

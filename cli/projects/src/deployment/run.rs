@@ -2,7 +2,7 @@
 
 use super::checked::Deployment;
 use super::follow::{self, project_of, result_of};
-use crate::volumes::earlier;
+use crate::volumes::migration;
 use anyhow::Context as _;
 use skiff_client::Error;
 use skiff_client::polling::Poller;
@@ -35,7 +35,7 @@ impl Deployment<'_> {
 
         for service in &self.conversion.services {
             // It stops at once, so that it accepts no write that the copy lacks.
-            if let Some(copied) = earlier::copy_to_volumes(self.objects, &self.survey, service).await? {
+            if let Some(copied) = migration::copy_to_volumes(self.objects, &self.survey, service).await? {
                 lifecycle::halt(self.objects, std::slice::from_ref(copied), None, self.waiting).await?;
             }
         }

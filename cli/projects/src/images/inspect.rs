@@ -2,15 +2,15 @@
 
 use super::catalog::{CLUSTER_PREFIX, ClusterImages, cluster_images};
 use super::copies;
-use crate::containers::{self, helper};
+use crate::containers::helper;
 use anyhow::{Context as _, anyhow, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use skiff_base::escape::Escape as _;
-use skiff_client::kinds::{Node, PodSpecExt as _, ResourceExt as _};
+use skiff_client::kinds::{Node, ResourceExt as _};
 use skiff_compose::pins::DIGEST;
 use skiff_compose::{Conversion, Image, Record};
-use skiff_compose_proto::annotations::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
+use skiff_compose_proto::annotations::{IMAGE_FIELDS, INSPECT_COMMAND};
 use skiff_console::progress::ProgressArgs;
 use skiff_deploy::cluster::objects::Objects;
 use skiff_deploy::cluster::pod_spec::{ServiceSpec as _, image_of};
@@ -287,28 +287,6 @@ pub async fn inspect_all(
     failures
 }
 
-/// COMPAT(0.2): fails if such a container has an image's `VOLUME` among its own files, which a stop would delete.
-pub async fn ensure_volumes_are_mounted(objects: &Objects, services: &[String]) -> anyhow::Result<()> {
-    for container in containers::list(objects, services).await? {
-        if !container.is_running() || container.pod.annotation(IMAGE_IDS).is_some() {
-            continue;
-        }
-
-        let Some(spec) = container.pod.containers().first() else { continue };
-        let image = from_node(objects, image_of(spec), PullPolicy::IfNotPresent, None).await?.unwrap_or_default();
-        for (path, _) in image["Volumes"].as_object().into_iter().flatten() {
-            let mut mounts = spec.volume_mounts.iter().flatten();
-            ensure!(
-                mounts.any(|mount| std::path::Path::new(path).starts_with(&mount.mount_path)),
-                "{} would lose {path}, which an earlier release left in its container; `skiff compose up` moves it to a \
-                 volume, or with several replicas, `up --force-recreate` discards it",
-                container.service
-            );
-        }
-    }
-    Ok(())
-}
-
 /// The record's entry for an image that a release has pinned, wherever its tag points now.
 pub(super) async fn describe_pinned(objects: &Objects, reference: &str, id: &str) -> anyhow::Result<Value> {
     let reported = copies::in_cluster(objects, [reference.to_owned()].into()).await.unwrap_or_default();
@@ -342,7 +320,7 @@ async fn from_registry(objects: &Objects, image: &str, id: &str) -> anyhow::Resu
 }
 
 /// Has a node pull the image, with its mirrors and the namespace's pull secrets. COMPAT(0.2): `None` from those nodes.
-async fn from_node(
+pub(crate) async fn from_node(
     objects: &Objects,
     image: &str,
     policy: PullPolicy,

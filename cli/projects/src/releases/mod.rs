@@ -2,24 +2,20 @@
 
 pub mod archive;
 mod late;
+pub mod migration;
 pub mod snapshot;
 mod summary;
 
 use crate::containers::{self, Container};
-use crate::images::catalog::cluster_images;
 use anyhow::Context as _;
 use skiff_client::failure::if_permitted;
 use skiff_client::kinds::Pod;
 use skiff_compose::archive::{ArchiveError, pack};
-use skiff_compose::pins::{DIGEST, add_digests, without_digest};
-use skiff_compose::{PARTS, Record, WORKLOADS};
-use skiff_compose_proto::annotations::IMAGE_IDS;
+use skiff_compose::{PARTS, WORKLOADS};
 use skiff_deploy::cluster::object::Object as _;
 use skiff_deploy::cluster::objects::Objects;
 use skiff_deploy::cluster::pod_spec::ServiceSpec as _;
-use skiff_deploy::cluster::workload::Workload;
 use skiff_deploy::releases::stored::{self, Attempt, NewRelease};
-use skiff_deploy::releases::summary::Image;
 use skiff_json::Value;
 use skiff_types::{base64, meta};
 use summary::summarize;
@@ -68,7 +64,7 @@ impl Releases {
 
         let mut releases = Releases::load(objects).await?;
         releases.correct_late(objects, &live).await?;
-        if let Some((release, _)) = releases.unrecorded(objects, &live).await? {
+        if let Some((release, _)) = migration::unrecorded(&releases.history, objects, &live).await? {
             releases.history.push(release);
         }
         Ok(releases.history)
@@ -87,33 +83,6 @@ impl Releases {
         Ok(serves)
     }
 
-    /// COMPAT(0.3): the running state and its objects, if those versions deployed it without recording a release.
-    async fn unrecorded(&self, objects: &Objects, live: &[Value]) -> anyhow::Result<Option<(Release, Vec<Value>)>> {
-        let is_recorded = |workload: &Value| {
-            let mut services = self.history.0.iter().filter_map(|release| release.services.get(workload.service()));
-            services.any(|recorded| recorded.settings == content_hash(workload))
-        };
-        if live.iter().filter(|object| object.is_workload() && !object.is_one_off()).all(is_recorded) {
-            return Ok(None);
-        }
-
-        let (pods, stored) = tokio::join!(objects.pods(), cluster_images(objects));
-        let pods = pods?;
-        let mut content = snapshot::collect(&[], live, &[]);
-        for workload in &mut content {
-            let Some(unpinned) = Workload::read(workload) else { continue };
-            add_digests(workload, |container, name| {
-                let id = Image::of(unpinned.pod_annotation(IMAGE_IDS), container, name).id;
-                let in_cluster = stored.get(name).filter(|image| Some(&image.digest) == id.as_ref());
-                let running = snapshot::running_digest(&unpinned, container, name, &pods);
-                running.or_else(|| in_cluster.map(|image| image.manifest.clone()))
-            });
-        }
-
-        let release = self.history.next(summarize(&content), Cause::default(), now());
-        Ok(release.map(|release| (Release { outcome: Outcome::Applied, ..release }, content)))
-    }
-
     /// Adds the running state if it is missing, corrects the outcome of a release that serves late, and stores that
     /// unless this is a dry run. Call it before a build moves a tag.
     pub async fn adopt(mut self, objects: &Objects, live: &[Value], is_dry_run: bool) -> anyhow::Result<Releases> {
@@ -121,7 +90,9 @@ impl Releases {
             if_permitted(stored::save(objects, &self.history).await)?;
         }
 
-        let Some((release, content)) = self.unrecorded(objects, live).await? else { return Ok(self) };
+        let Some((release, content)) = migration::unrecorded(&self.history, objects, live).await? else {
+            return Ok(self);
+        };
         if is_dry_run {
             self.history.push(release);
             return Ok(self);
@@ -168,20 +139,6 @@ impl Releases {
         let mut history = self.history.clone();
         history.push(Release { outcome: Outcome::RolledBack, ..new.release.clone() });
         Releases { history }
-    }
-
-    /// COMPAT(0.3): gives the images that those versions have put in the record the digests with which they run.
-    pub fn complete(&self, record: &mut Record) {
-        let services = self.history.current().into_iter().flat_map(|release| release.services.values());
-        for image in services.flat_map(|service| service.images.values()) {
-            if let Some((_, digest)) = image.reference.split_once('@')
-                && let Some(recorded) = record.images.get_mut(without_digest(&image.reference))
-                && recorded.get(DIGEST).is_none()
-                && recorded["Id"].as_str() == image.id.as_deref()
-            {
-                recorded[DIGEST] = digest.into();
-            }
-        }
     }
 
     /// Pins the images of a workload that has run without pins since before its first release.

@@ -1,13 +1,13 @@
 //! A server's data directory: the CA, the token signing key, encryption keys and the store.
 
+use super::migration;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use skiff_base::atomic::{AtomicFile, Durability};
 use skiff_identity::encryption::EncryptionKeys;
 use skiff_identity::{Ca, CertPair};
 use skiff_runtime::data_format;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The peer addresses that a server received when it joined.
@@ -24,7 +24,7 @@ const TOKEN_KEY: &str = "token.key";
 const TOKEN_KEYS: &str = "token.keys";
 /// The private key of the admin kubeconfig.
 const ADMIN_KEY: &str = "admin.key";
-/// The operator's manifests, which the server applies.
+/// The operator's manifests, which the server applies. They may be read-only, and the private parent protects them.
 const MANIFESTS: &str = "manifests";
 
 /// Hashes of the cluster's former CAs, one per line.
@@ -42,50 +42,21 @@ pub struct ServerFiles {
     writing: Arc<Mutex<()>>,
 }
 
-/// Recursion limit, above the depth of the image store.
-const DEPTH_MAX: u32 = 16;
-
-/// Creates the directory, which holds the CA key and all Secrets. COMPAT(0.1): removes the group and other permissions
-/// that those versions left in it.
-fn restrict_permissions(dir: &Path, depth: u32) -> std::io::Result<()> {
-    skiff_runtime::private::dir(dir)?;
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let path = entry.path();
-        let meta = entry.metadata()?;
-        // These files are the operator's and may be read-only. The private parent directory protects them.
-        if depth == 0 && entry.file_name() == MANIFESTS {
-            continue;
-        }
-        if meta.is_dir() && depth < DEPTH_MAX {
-            restrict_permissions(&path, depth + 1)?;
-        } else if meta.is_file() && meta.mode() & 0o077 != 0 {
-            tracing::warn!(file = %path.display(), "the file was accessible to other users; restricted its permissions");
-            std::fs::set_permissions(&path, PermissionsExt::from_mode(meta.mode() & 0o700))?;
-        }
-    }
-    Ok(())
-}
-
 impl ServerFiles {
     pub fn new(data_dir: PathBuf) -> anyhow::Result<ServerFiles> {
         let dir = data_dir.join("server");
         data_format::check(&dir)?;
-        restrict_permissions(&dir, 0)
+        skiff_runtime::private::dir(&dir)
+            .and_then(|()| migration::restrict_permissions(&dir, Some(MANIFESTS), 0))
             .with_context(|| format!("creating the private data directory {}", dir.display()))?;
         Ok(ServerFiles { dir, writing: Arc::default() })
     }
 
     /// Upgrades the directory to the current format. Each step is atomic and is repeated after a crash.
-    ///
-    /// COMPAT(0.1): format 2 encrypts Secrets and repacks images, which a format 1 release cannot read and would
-    /// delete. That release ignores the `format` file, so the store gets a marker that it does check before the server
-    /// starts.
     pub fn upgrade(&self) -> anyhow::Result<()> {
-        let is_format_1 = !data_format::check(&self.dir)? && !self.dir.join(SERVER_KEY).exists();
-        if is_format_1 && skiff_store::has_data(&self.store()) {
-            skiff_store::lock_out_old_releases(&self.store())?;
-            tracing::info!("upgraded the data directory to format 2; releases before 0.2 can no longer open it");
+        let has_format_file = data_format::check(&self.dir)?;
+        if !has_format_file && !self.dir.join(SERVER_KEY).exists() {
+            migration::leave_format_1(&self.store())?;
         }
         Ok(data_format::mark(&self.dir)?)
     }
@@ -251,6 +222,7 @@ impl ServerFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 
     /// Startup recursively restricts permissions left by an older version.
     #[test]

@@ -2,5 +2,6 @@
 
 pub mod files;
 pub mod flags;
+mod migration;
 pub mod options;
 pub mod ranges;

@@ -9,6 +9,7 @@
 pub(crate) mod catalog;
 pub(crate) mod copies;
 mod inspection;
+mod migration;
 pub(crate) mod naming;
 pub(crate) mod operations;
 pub(crate) mod outside;

@@ -2,7 +2,7 @@
 //! case a source server was unavailable.
 
 use super::catalog::{self, PREFIX};
-use super::{naming, retained};
+use super::{migration, naming, retained};
 use crate::state::features::Images;
 use crate::state::images::blocking;
 use anyhow::Context as _;
@@ -68,7 +68,7 @@ async fn follow(server: &Arc<Images>, mut watcher: Watcher) -> TaskResult {
 async fn reconcile(server: &Arc<Images>) -> Result<(), NodeApiError> {
     naming::record(server).await.map_err(catalog::unavailable)?;
 
-    let catalogue = adopt(server, catalog::all(&server.store).await?).await?;
+    let catalogue = migration::add_manifests(server, catalog::all(&server.store).await?).await?;
     let store = server.images.store.clone();
     let missing = blocking(move || {
         let is_missing = |record: &pb::ImageRecord| manifest(record).is_some_and(|root| !store.is_complete(&root));
@@ -90,21 +90,6 @@ async fn reconcile(server: &Arc<Images>) -> Result<(), NodeApiError> {
 
 fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
     Digest::parse(&record.manifest).ok()
-}
-
-/// COMPAT(0.1): fills in the manifest of format 1 records, whose images were unpacked, if this server has the image.
-async fn adopt(
-    server: &Arc<Images>,
-    mut catalogue: Vec<pb::ImageRecord>,
-) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
-    for record in catalogue.iter_mut().filter(|record| record.manifest.is_empty()) {
-        let image = server.images.store.resolve(&record.reference);
-        if let Some(image) = image.filter(|image| image.id.as_str() == record.digest) {
-            record.manifest = image.manifest.to_string();
-            catalog::put(&server.store, std::slice::from_ref(record)).await?;
-        }
-    }
-    Ok(catalogue)
 }
 
 /// Whether the disk has space for an image's archive and its blobs.

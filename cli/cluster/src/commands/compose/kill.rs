@@ -2,9 +2,9 @@
 
 use super::flags::WaitArgs;
 use skiff_base::signal::signal_number;
-use skiff_projects::images::inspect::ensure_volumes_are_mounted;
 use skiff_projects::project::source::ProjectSource;
 use skiff_projects::services::kill::{self, KillOptions};
+use skiff_projects::volumes::migration::ensure_volumes_are_mounted;
 use std::process::ExitCode;
 
 /// Stop services at once, or send their containers another signal

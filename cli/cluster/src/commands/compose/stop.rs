@@ -2,8 +2,8 @@
 
 use super::flags::StopArgs;
 use skiff_deploy::services::lifecycle::{self, StopOptions};
-use skiff_projects::images::inspect::ensure_volumes_are_mounted;
 use skiff_projects::project::source::ProjectSource;
+use skiff_projects::volumes::migration::ensure_volumes_are_mounted;
 
 pub async fn run(project: &ProjectSource, args: StopArgs) -> anyhow::Result<()> {
     let options = StopOptions::from(args);

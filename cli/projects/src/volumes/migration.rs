@@ -6,7 +6,7 @@ use super::helper::{FALLBACK_IMAGE, IDLE, MOUNT_POINT, with_volume};
 use crate::containers::captured::Captured;
 use crate::containers::exec::{self, succeeds};
 use crate::containers::{self, Container, copy};
-use crate::images::inspect::{ensure_volumes_are_mounted, recorded_id};
+use crate::images::inspect::{PullPolicy, from_node, recorded_id};
 use crate::project::survey::Survey;
 use anyhow::{Context as _, bail, ensure};
 use sha2::{Digest as _, Sha256};
@@ -16,7 +16,7 @@ use skiff_compose::{Conversion, HASH_ANNOTATION, Service};
 use skiff_compose_proto::annotations::IMAGE_IDS;
 use skiff_deploy::cluster::object::Object as _;
 use skiff_deploy::cluster::objects::Objects;
-use skiff_deploy::cluster::pod_spec::ServiceSpec as _;
+use skiff_deploy::cluster::pod_spec::{ServiceSpec as _, image_of};
 use skiff_deploy::cluster::waiting::watch_until;
 use skiff_deploy::cluster::workload::{Workload, WorkloadKind, template};
 use skiff_json::{Value, json};
@@ -41,6 +41,28 @@ exit 1"#;
 const IS_EMPTY: &str = r#"test ! -e "$0" || { names=$(ls -A "$0") && test -z "$names"; }"#;
 /// How much larger than twice its files an archive may be, because `tar` fills holes.
 const HOLES_BYTES_MAX: u64 = 1 << 30;
+
+/// Fails if such a container has an image's `VOLUME` among its own files, which a stop would delete.
+pub async fn ensure_volumes_are_mounted(objects: &Objects, services: &[String]) -> anyhow::Result<()> {
+    for container in containers::list(objects, services).await? {
+        if !container.is_running() || container.pod.annotation(IMAGE_IDS).is_some() {
+            continue;
+        }
+
+        let Some(spec) = container.pod.containers().first() else { continue };
+        let image = from_node(objects, image_of(spec), PullPolicy::IfNotPresent, None).await?.unwrap_or_default();
+        for (path, _) in image["Volumes"].as_object().into_iter().flatten() {
+            let mut mounts = spec.volume_mounts.iter().flatten();
+            ensure!(
+                mounts.any(|mount| Path::new(path).starts_with(&mount.mount_path)),
+                "{} would lose {path}, which an earlier release left in its container; `skiff compose up` moves it to a \
+                 volume, or with several replicas, `up --force-recreate` discards it",
+                container.service
+            );
+        }
+    }
+    Ok(())
+}
 
 /// The service's workload, if it was deployed without knowledge of its image.
 fn earlier_workload<'s>(survey: &'s Survey, service: &Service) -> Option<&'s Workload> {
