@@ -96,8 +96,10 @@ impl NodeAddresses {
     }
 }
 
-fn do_servers_encrypt<'n>(nodes: impl Iterator<Item = &'n NodeAddresses>) -> bool {
-    let mut servers = nodes.filter(|node| node.is_server).filter_map(|node| node.peer.as_ref()).peekable();
+fn do_servers_encrypt<'n>(nodes: impl Iterator<Item = &'n NodeAddresses>, server_ips: &[IpAddr]) -> bool {
+    let of_servers = nodes.filter(|node| node.addresses.iter().any(|ip| server_ips.contains(ip)));
+    let mut servers = of_servers.filter_map(|node| node.peer.as_ref()).peekable();
+
     servers.peek().is_some() && servers.all(|server| server.key.is_some())
 }
 
@@ -292,8 +294,6 @@ impl DerivedNetworkState {
 
         if has_moved {
             self.encryption = self.nodes.values().filter_map(|node| node.encryption).max();
-            self.do_servers_encrypt = do_servers_encrypt(self.nodes.values());
-
             let others = self.nodes.iter().filter(|(name, _)| **name != self.local_node.node);
             self.peers = Arc::new(others.filter_map(|(_, node_addresses)| node_addresses.peer.clone()).collect());
 
@@ -306,6 +306,7 @@ impl DerivedNetworkState {
         if !has_moved && self.servers == servers {
             return false;
         }
+        self.do_servers_encrypt = do_servers_encrypt(self.nodes.values(), servers);
 
         self.servers = servers.to_vec();
         let nodes = self.nodes.values().flat_map(|node_addresses| node_addresses.addresses.iter());
