@@ -30,7 +30,7 @@ async fn respond(server: &Health, filter: Filter, may: &PermissionCheck) -> Resu
         report.ok_or_else(|| Status::service_unavailable("this server has not evaluated the cluster; try again"))?;
 
     let mut report = Report::clone(&report).limited_to(&scope);
-    if !report.operations.is_empty() && !maintenance::may_follow(may).await {
+    if !report.operations.is_empty() && maintenance::may_follow(may).await.is_err() {
         for operation in &mut report.operations {
             operation.started_by.clear();
             operation.waiting.clear();

@@ -37,11 +37,6 @@ pub(super) fn status_of(error: anyhow::Error) -> Status {
     if error.is::<Refusal>() { conflict(error) } else { Status::service_unavailable(format!("{error:#}")) }
 }
 
-fn require(is_allowed: bool) -> Result<(), Status> {
-    let message = "this needs the permission to list nodes, pods, volumes and budgets, and to do each step yourself";
-    if is_allowed { Ok(()) } else { Err(Status::forbidden("", "", "", message)) }
-}
-
 /// With this status, a client carries out an upgrade or a deletion by itself.
 fn unsupported(message: String) -> Status {
     Status::failure(404, "NotFound", message)
@@ -85,9 +80,12 @@ async fn ensure_led(server: &ServerState, request: &Request) -> Result<(), Statu
     unable.map_or(Ok(()), |(member, _)| Err(without_controllers(&member.name)))
 }
 
-async fn list(Call { server, may, .. }: Call<Maintenance, ()>) -> Result<Vec<Progress>, Status> {
-    require(rights::may_follow(&may).await)?;
-    let is_administrator = rights::is_administrator(&may).await;
+async fn list(call: Call<Maintenance, ()>) -> Result<Vec<Progress>, Status> {
+    let user = call.user().name;
+    let Call { server, may, .. } = call;
+
+    rights::may_follow(&may).await.map_err(|denied| denied.to_status(&user))?;
+    let is_administrator = rights::require_administrator(&may).await.is_ok();
     let record = Stored::read(&server).await.map_err(status_of)?.record;
 
     let view = server.view.read();
@@ -100,7 +98,7 @@ async fn start(call: Call<Maintenance, Start>) -> Result<Plan, Status> {
     let requester = Requester { name, uid, groups, extra };
     let Call { server, request: start, may, .. } = call;
 
-    require(rights::may_start(&may, &start.request, start.dry_run).await)?;
+    rights::may_start(&may, &start.request, start.dry_run).await.map_err(|denied| denied.to_status(&requester.name))?;
     ensure_started(&server).await?;
     let is_forced = matches!(&start.request, Request::Drain(drain) if drain.force);
     ensure_supported(&server, is_forced.then_some(Capability::ForcedDrain)).await?;
@@ -130,7 +128,9 @@ async fn start(call: Call<Maintenance, Start>) -> Result<Plan, Status> {
         });
         let (Accepted { plan, moved_pods }, next) = decision.await.flatten().map_err(status_of)?;
 
-        require(start.dry_run || rights::may_evict(&may, moved_pods).await)?;
+        if !start.dry_run {
+            rights::may_evict(&may, moved_pods).await.map_err(|denied| denied.to_status(&requester.name))?;
+        }
         if stored.replace(&server, &next, None).await.map_err(status_of)? {
             return Ok(plan);
         }
@@ -140,12 +140,14 @@ async fn start(call: Call<Maintenance, Start>) -> Result<Plan, Status> {
 async fn cancel(call: Call<Maintenance, u64>) -> Result<Empty, Status> {
     let user = call.user().name;
     let Call { server, request: id, may, .. } = call;
-    require(rights::may_follow(&may).await)?;
+    rights::may_follow(&may).await.map_err(|denied| denied.to_status(&user))?;
 
     let record = Stored::read(&server).await.map_err(status_of)?.record;
     let Some(operation) = record.operation(id) else { return Ok(Empty {}) };
     let request = operation.request.as_ref().ok_or_else(|| Status::bad_request("use `skiff reboot --cancel`"))?;
-    require(operation.requester.name == user || rights::may_cancel(&may, request).await)?;
+    if operation.requester.name != user {
+        rights::may_cancel(&may, request).await.map_err(|denied| denied.to_status(&user))?;
+    }
 
     let reason = format!("{user} has interrupted the operation");
     let abort = stored::update(&server, None, |record| {
