@@ -126,6 +126,14 @@ impl Api {
         self.send_on(&mut self.sender().await?, method, path, content_type, body).await
     }
 
+    /// Gets a path with headers that replace the client's own, and returns the raw response.
+    pub async fn get_with(&self, path: &str, headers: http::HeaderMap) -> Result<http::Response<Incoming>> {
+        let mut request = self.request_builder("GET", path, "*/*").body(Full::new(Bytes::new()))?;
+        request.headers_mut().extend(headers);
+
+        Ok(self.sender().await?.send_request(request).await?)
+    }
+
     /// Posts a streamed body and returns the raw response.
     pub async fn upload<B>(&self, path: &str, body: B) -> Result<http::Response<Incoming>>
     where

@@ -329,6 +329,10 @@ def test_a_credential_runs_its_project_and_nothing_stronger(cluster):
     cluster.kubectl(*unlabel.split())
     cluster.kubectl("-n", "confined", "create", "-f", "-", input=json.dumps(pod("monitor", hostPID=True)))
     assert "project's credential" in denial("exec monitor -- true")
+    cluster.kubectl("-n", "confined", "label", "pod", "monitor", "app=monitor")
+    cluster.kubectl("-n", "confined", "expose", "pod", "monitor", "--port=80")
+    through_service = "get --raw /api/v1/namespaces/confined/services/monitor:80/proxy/"
+    wait_until("the Service's proxy denies that pod too", lambda: "project's credential" in denial(through_service))
     assert "pods/monitor violates" in access(cluster, "confined", "grant", "ann", check=False).stderr
 
     metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}

@@ -14,7 +14,10 @@ from harness.compose import HEALTHCHECK, IDLE, Project, service
 
 PASSWORD = "s3:crét word"
 OWN_PAGE = "<h1>Zurück um 10</h1>"
+# It serves files on port 8080, and responds with 500 on port 8082.
 SERVE = (
+    "mkdir -p /tmp/broken/cgi-bin; cd /tmp/broken; printf '#!/bin/sh\\necho Status: 500 Broken; echo' >cgi-bin/index.cgi; "
+    "chmod +x cgi-bin/index.cgi; httpd -p 8082; "
     "mkdir -p /tmp/cgi-bin; seq 2000 >/tmp/index.html; echo $$V >/tmp/version; "
     "printf '#!/bin/sh\\nsleep 600' >/tmp/cgi-bin/slow; chmod +x /tmp/cgi-bin/slow; "
     f"httpd -p 8080 -h /tmp; {IDLE}"
@@ -60,7 +63,7 @@ def test_a_site_is_protected_compressed_paused_and_logged(bench):
     s1, site = cluster["s1"], Site(cluster)
     keys = {"password": "team", "compress": True, "timeout": "1s", "maintenance_page": "pause.html"}
     site.edit("v1", **keys)
-    site("up")
+    assert f"401 Unauthorized from {s1.address}, and 200 OK from the service" in site("up").stdout
 
     # A machine that joins later protects and serves the site too.
     a1 = bench.boot("a1")
@@ -122,6 +125,11 @@ def test_a_site_is_protected_compressed_paused_and_logged(bench):
     site("rollback")
     wait_until("the earlier password works", lambda: site.visit(s1).status == 200)
     assert site.visit(s1, password="other").status == 401
+
+    # The proxy's 401 does not hide an application that fails.
+    site.write("team.txt", f"ann:{PASSWORD}")
+    site.edit("v2", host="new.example", port=8082, **keys)
+    assert "it responds with 500" in site("up", "--wait-timeout=10", check=False).stderr
 
     site("stop")
     wait_until("the proxy knows that the pod is gone", lambda: site.visit(s1).status == 503)

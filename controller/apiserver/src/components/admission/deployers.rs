@@ -6,6 +6,7 @@
 use super::classes::{list_all, list_in};
 use super::networking::external_ips;
 use super::request::Admission;
+use crate::components::call::Call;
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
@@ -42,7 +43,7 @@ pub async fn check_write(admission: &Admission<'_>, object: &Value) -> Result<()
     // The list knows no kinds that an administrator has added to the role.
     let schema = kind.schema().filter(|schema| deployer_fields::is_listed(schema));
     let denied_field = || Some(format!("sets {}", first_denied(schema?, object)?));
-    deny(admission, meta::name(object), excess.or_else(denied_field))
+    deny(&kind.group, &kind.plural, meta::name(object), excess.or_else(denied_field))
 }
 
 async fn excess_priority(admission: &Admission<'_>, pod: &Value) -> Result<Option<String>, Status> {
@@ -141,23 +142,30 @@ fn has_controller(object: &Value) -> bool {
 /// Checks exec, attach and port-forward.
 pub async fn check_stream(admission: &Admission<'_>) -> Result<(), Status> {
     let call = &*admission.call;
-    if !call.user.is_in(GROUP) || !call.kind.is("", "Pod") {
+    if !call.kind.is("", "Pod") {
+        return Ok(());
+    }
+    check_entry(&admission.chain.context, call, call.namespace(), call.name()).await
+}
+
+/// Checks a connection from inside a pod. A Service's proxy makes one too, to the pod that it has chosen.
+pub async fn check_entry(context: &Context, call: &Call, namespace: &str, name: &str) -> Result<(), Status> {
+    if !call.user.is_in(GROUP) {
         return Ok(());
     }
 
-    let key = keys::object_of("", "pods", call.namespace(), call.name());
-    let stored = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
-    let pod = stored.ok_or_else(|| Status::not_found("", "pods", call.name()))?.decode();
-    deny(admission, call.name(), excess_of_pod(&pod))
+    let key = keys::object_of("", "pods", namespace, name);
+    let stored = context.read_key(&key, Consistency::Linearizable).await?;
+    let pod = stored.ok_or_else(|| Status::not_found("", "pods", name))?.decode();
+    deny("", "pods", name, excess_of_pod(&pod))
 }
 
-fn deny(admission: &Admission<'_>, name: &str, excess: Option<String>) -> Result<(), Status> {
+fn deny(group: &str, plural: &str, name: &str, excess: Option<String>) -> Result<(), Status> {
     let Some(excess) = excess else { return Ok(()) };
-    let kind = &admission.call.kind;
 
     let reason =
         format!("it {excess}, which a project's credential does not allow; remove that, or ask an administrator");
-    Err(Status::forbidden(&kind.group, &kind.plural, name, &reason))
+    Err(Status::forbidden(group, plural, name, &reason))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Names have the form `[scheme:]name[:port]`. Source: Kubernetes documentation, "Manually constructing apiserver proxy
 //! URLs", and upstream's responses.
 
+use crate::components::admission::deployers;
 use crate::components::call::Call;
 use crate::handlers::state::State;
 use crate::outbound::dialer::{self, Backend, Connection, DialTarget};
@@ -238,8 +239,12 @@ async fn service(state: &State, call: &Call, proxy_name: &ProxyName<'_>, id: &st
         return Err(Status::service_unavailable(format!("no endpoints available for service {id:?}")));
     };
 
-    let dial_target = DialTarget::from(pods.swap_remove(state.config.outside.between(0, last_index) as usize));
-    Ok(ProxyTarget { dial_target, is_secure: proxy_name.is_secure, host: String::new() })
+    let backend = pods.swap_remove(state.config.outside.between(0, last_index) as usize);
+    if let Backend::Pod { namespace, name, .. } = &backend {
+        deployers::check_entry(&state.context, call, namespace, name).await?;
+    }
+
+    Ok(ProxyTarget { dial_target: DialTarget::from(backend), is_secure: proxy_name.is_secure, host: String::new() })
 }
 
 /// The name of the Service port selected by number or by name. With neither, selects the unnamed port.

@@ -1,6 +1,7 @@
 //! Requests a project's sites after a deployment.
 
 mod certificate;
+mod guarded;
 pub mod ingress;
 mod request;
 pub mod url;

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Some applications compile their pages on the first request.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a site that is not known to speak gRPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The PROXY protocol's header for a connection that is not relayed.
@@ -140,7 +140,7 @@ async fn send(
 }
 
 /// An API may have no start page, and a login may guard it, so the application's own 4xx counts as served.
-fn judge(status: StatusCode, body: &[u8]) -> Reply {
+pub fn judge(status: StatusCode, body: &[u8]) -> Reply {
     if status == StatusCode::NOT_FOUND && body.starts_with(NO_RULE.as_bytes()) {
         Reply::Failed("the proxy has no route for it".into())
     } else if status.is_server_error() {

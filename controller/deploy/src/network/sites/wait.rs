@@ -3,10 +3,10 @@
 //! A response alone proves too little, because it may come from another namespace that owns the host. The servers'
 //! list of problems knows that, and gives the cause of a failure.
 
-use super::certificate;
 use super::ingress::{IngressExt as _, service_of_site};
 use super::request::{self, Reply};
 use super::url::{ingress_ports, url};
+use super::{certificate, guarded};
 use crate::cluster::objects::Objects;
 use crate::cluster::waiting::Waiting;
 use anyhow::{Context as _, bail};
@@ -180,7 +180,8 @@ async fn wait_for(
             .with_context(|| format!("the Ingress of {url} was deleted"))?;
         let addresses = live.ips().filter_map(|ip| ip.parse::<IpAddr>().ok()).take(ADDRESSES_MAX);
         let requests = addresses.map(async |address| (address, request::check(&uri, address, timeout, &is_grpc).await));
-        let replies = join_all(requests).await;
+        let mut replies = join_all(requests).await;
+        let remark = look_behind_guard(objects, &live, &uri, timeout, &mut replies).await;
         let report = read_problems(objects).await;
 
         let (verdict, problems) = match &report {
@@ -208,7 +209,7 @@ async fn wait_for(
                 if let Err(error) = &report {
                     objects.reporter.warn(format!("cannot confirm that {url} leads to this project: {error:#}"));
                 }
-                return Ok(format!("{status} from {address}"));
+                return Ok(format!("{status} from {address}{remark}"));
             }
             Decision::NotRequested => {
                 objects.reporter.warn(format!("{url} was not requested, because no node is reachable on its port"));
@@ -217,6 +218,31 @@ async fn wait_for(
             Decision::InMaintenance => return Ok("in maintenance until `skiff compose maintenance off`".into()),
             Decision::Wait if !poller.has_expired() => poller.pause().await,
             Decision::Wait | Decision::Fail => bail!("{}", explain(ingress, url, &replies, &problems)),
+        }
+    }
+}
+
+/// Replaces the proxy's rejections if the application behind them fails. Otherwise returns what to add to the outcome.
+async fn look_behind_guard(
+    objects: &Objects,
+    ingress: &Ingress,
+    uri: &Uri,
+    timeout: Duration,
+    replies: &mut [(IpAddr, Reply)],
+) -> String {
+    let rejections: Vec<_> = replies.iter_mut().filter(|(_, reply)| guarded::is_rejection(ingress, reply)).collect();
+    if rejections.is_empty() {
+        return String::new();
+    }
+
+    match guarded::check(objects, ingress, uri, timeout).await {
+        Reply::Served(status) => format!(", and {status} from the service"),
+        Reply::Unreachable => "; the service itself was not requested".into(),
+        failure @ Reply::Failed(_) => {
+            for (_, reply) in rejections {
+                reply.clone_from(&failure);
+            }
+            String::new()
         }
     }
 }
