@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use skiff_routes::history::{Counts, HOUR, Key};
 use skiff_routes::sites::{Query, Requests};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -25,8 +24,6 @@ const CLIENT_PATIENCE_MIN: Duration = Duration::from_secs(1);
 const LOGGED_PER_SITE_MAX: usize = 500;
 const LOGGED_MAX: usize = 10_000;
 
-/// Each site's share of [`LOGGED_MAX`].
-static LOG_CAPACITY: AtomicUsize = AtomicUsize::new(LOGGED_PER_SITE_MAX);
 /// The counters outlive the routing tables, which every change of a route replaces.
 static REGISTRY: Mutex<Registry> = Mutex::new(Registry(BTreeMap::new()));
 
@@ -41,6 +38,8 @@ struct Recent {
     counts: Counts,
     last_request: Option<Instant>,
     log: RequestLog,
+    /// The site's share of [`LOGGED_MAX`].
+    log_capacity: usize,
 }
 
 type Shards = [Arc<Shard>; THREADS];
@@ -124,7 +123,8 @@ impl Drop for Timer {
         // The time is read under the lock, so a reader that came before cannot have covered it.
         let Some(visit) = self.visit.take() else { return };
         let entry = Entry { visit, time_us: unix_us(), latency_us, status: self.status.map(u16::from) };
-        recent.log.push(entry, is_error, LOG_CAPACITY.load(Ordering::Relaxed));
+        let capacity = recent.log_capacity;
+        recent.log.push(entry, is_error, capacity);
     }
 }
 
@@ -184,16 +184,31 @@ impl Registry {
             key.service = Some(String::new());
         }
 
+        let is_new = !self.0.contains_key(&key);
         let shards = self.0.entry(key).or_default().shards.clone();
-        self.share_log();
+        if is_new {
+            self.share_log();
+        }
         shards
     }
 
+    /// Namespaces get equal shares, so that one with many sites shortens only its own logs.
     fn share_log(&self) {
-        LOG_CAPACITY.store(LOGGED_PER_SITE_MAX.min(LOGGED_MAX / self.0.len().max(1)), Ordering::Relaxed);
+        let mut sites_by_namespace = BTreeMap::<&str, usize>::new();
+        for key in self.0.keys() {
+            *sites_by_namespace.entry(&key.namespace).or_default() += 1;
+        }
+
+        for (key, counters) in &self.0 {
+            let share = LOGGED_MAX / sites_by_namespace.len() / sites_by_namespace[key.namespace.as_str()];
+            for shard in &counters.shards {
+                shard.0.lock().log_capacity = share.min(LOGGED_PER_SITE_MAX);
+            }
+        }
     }
 
     fn read(&mut self, reading: Reading, now: u64) -> Vec<(Key, Counts)> {
+        let count_before = self.0.len();
         let mut sites = Vec::new();
         self.0.retain(|key, counters| {
             // Checked first, because a request that ends during the reading releases its shard.
@@ -205,7 +220,9 @@ impl Registry {
             reading != Reading::Take || is_in_use || now.abs_diff(counters.taken.seen) < HOUR
         });
 
-        self.share_log();
+        if self.0.len() < count_before {
+            self.share_log();
+        }
         sites
     }
 }
@@ -215,7 +232,8 @@ impl Counters {
         let mut counts = Counts::default();
         for shard in &self.shards {
             let mut recent = shard.0.lock();
-            recent.log.shrink(LOG_CAPACITY.load(Ordering::Relaxed));
+            let capacity = recent.log_capacity;
+            recent.log.shrink(capacity);
             let Some(last_request) = recent.last_request else { continue };
 
             counts.merge(&recent.counts);
@@ -265,6 +283,16 @@ mod tests {
             let sites = registry.read(reading, now);
             assert_eq!(sites.first().map(|(_, counts)| (counts.requests(), counts.errors)), expected, "{reading:?}");
         }
+    }
+
+    #[test]
+    fn a_namespace_with_many_sites_shortens_only_its_own_logs() {
+        let mut registry = Registry(BTreeMap::new());
+        let single = timer(&mut registry, 0, 0);
+        let many: Vec<_> = (0..100).map(|host| timer(&mut registry, 1, host)).collect();
+
+        let capacities = [&single, &many[0], &many[99]].map(|timer| timer.shard.0.lock().log_capacity);
+        assert_eq!(capacities, [LOGGED_PER_SITE_MAX, 50, 50]);
     }
 
     #[test]
