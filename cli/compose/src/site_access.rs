@@ -10,11 +10,10 @@ use sha1::{Digest as _, Sha1};
 use skiff_json::json;
 use skiff_routing::annotations::ALLOW_LIST;
 use skiff_routing::maintenance::{RANGES_MAX, range};
+use skiff_routing::password_hashes::{BCRYPT_COST_MAX, PASSWORD_BYTES_MAX, is_supported};
 use skiff_types::base64;
 
 const NGINX: &str = "nginx.ingress.kubernetes.io";
-/// The proxy checks no longer one.
-const PASSWORD_BYTES_MAX: usize = 256;
 const HASH_PREFIXES: [&str; 10] = ["$apr1$", "$1$", "$2a$", "$2b$", "$2y$", "$5$", "$6$", "{SHA}", "{SSHA}", "{PLAIN}"];
 const UNSUPPORTED_PREFIXES: [&str; 4] = ["$argon2", "$y$", "$7$", "$scrypt$"];
 
@@ -91,16 +90,17 @@ fn htpasswd(text: &str) -> anyhow::Result<String> {
             bail!("line {number} must be USER:PASSWORD, such as team:s3cret, or a line from htpasswd");
         };
         let starts_with_any = |prefixes: &[&str]| prefixes.iter().any(|prefix| password.starts_with(prefix));
+        let is_hash = starts_with_any(&HASH_PREFIXES);
         ensure!(
-            !starts_with_any(&UNSUPPORTED_PREFIXES),
-            "line {number} has an unsupported hash; use `htpasswd -nB USER`"
+            !starts_with_any(&UNSUPPORTED_PREFIXES) && (!is_hash || is_supported(password)),
+            "line {number} has an unsupported hash; use `htpasswd -nB USER`, with a cost of at most {BCRYPT_COST_MAX}"
         );
         ensure!(
             password.len() <= PASSWORD_BYTES_MAX,
             "line {number} has a password of over {PASSWORD_BYTES_MAX} bytes"
         );
 
-        if starts_with_any(&HASH_PREFIXES) {
+        if is_hash {
             file += &format!("{line}\n");
         } else {
             file += &format!("{user}:{{SHA}}{}\n", base64::encode(&Sha1::digest(password)));
@@ -124,6 +124,8 @@ mod tests {
             ("hunter2", Err("line 1 must be USER:PASSWORD")),
             ("ann:hunter2\nbob:", Err("line 2 must be USER:PASSWORD")),
             ("ann:$argon2id$hunter2", Err("unsupported hash")),
+            ("ann:$2y$31$hunter2", Err("a cost of at most 14")),
+            ("ann:$6$rounds=999999999$salt$hunter2", Err("unsupported hash")),
             ("\n", Err("it is empty")),
         ] {
             match (htpasswd(text).map_err(|error| error.to_string()), expected) {

@@ -15,6 +15,7 @@ pub mod isolation;
 pub mod maintenance;
 pub mod outage;
 pub mod ownership;
+pub mod password_hashes;
 mod pattern;
 pub mod ports;
 mod report;

@@ -11,14 +11,10 @@ use k8s_openapi::api::core::v1::Secret;
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use sha_crypt::{PasswordVerifier as _, ShaCrypt};
+use skiff_routing::password_hashes::{PASSWORD_BYTES_MAX, is_supported};
 use std::collections::BTreeMap;
 use std::fmt;
 use subtle::ConstantTimeEq as _;
-
-/// Tenants choose the hashes, and any client can make the node compute one. These take about a second.
-const BCRYPT_COST_MAX: u32 = 14;
-const ROUNDS_MAX: u32 = 1_000_000;
-const PASSWORD_BYTES_MAX: usize = 256;
 
 /// The password hash of each user.
 #[derive(Clone, PartialEq)]
@@ -71,19 +67,6 @@ impl Passwords {
         user.pop();
         let hash = self.hashes.get(str::from_utf8(&user).ok()?)?;
         (password.len() <= PASSWORD_BYTES_MAX).then_some((hash, password))
-    }
-}
-
-fn is_supported(hash: &str) -> bool {
-    let is_at_most = |text: &str, max| text.parse::<u32>().is_ok_and(|number| number <= max);
-    match hash.split('$').collect::<Vec<_>>()[..] {
-        ["", "apr1" | "1", _, _] => true,
-        ["", "2a" | "2b" | "2y", cost, _] => is_at_most(cost, BCRYPT_COST_MAX),
-        ["", "5" | "6", salt, _] => !salt.starts_with("rounds="),
-        ["", "5" | "6", rounds, _, _] => {
-            rounds.strip_prefix("rounds=").is_some_and(|count| is_at_most(count, ROUNDS_MAX))
-        }
-        _ => ["{SHA}", "{SSHA}", "{PLAIN}"].iter().any(|scheme| hash.starts_with(scheme)),
     }
 }
 
