@@ -10,6 +10,8 @@ use skiff_json::{Map, Value, json};
 use skiff_types::base64;
 use std::path::Path;
 
+const STORED_ADVICE: &str = ". To give the service the stored variables instead, write `env_file: .env`";
+
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let project = context.project;
     let name = dns_label(&format!("{}-env", draft.service.name));
@@ -29,7 +31,11 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         if Path::new(&path) == project.dir.join(".env") && !project.stored.variables.is_empty() {
             entries = with_stored(project, entries);
         } else if !exists && is_required {
-            context.result.missing.push(format!("{}: {path} does not exist; the Secret {name} needs it", file.path));
+            let advice = if project.stored.is_imported { STORED_ADVICE } else { "" };
+            context
+                .result
+                .missing
+                .push(format!("{}: {path} does not exist; the Secret {name} needs it{advice}", file.path));
             is_complete = false;
         }
         lacks_file |= !exists;

@@ -1,6 +1,6 @@
 //! Plans `skiff volume move --class`.
 
-use super::plan::{Group, Plan, Planner, remarks};
+use super::plan::{Group, Plan, Planner, lost_restore_points, remarks};
 use crate::replicated::{self, Pool};
 use crate::volumes;
 use skiff_client::Api;
@@ -18,7 +18,9 @@ pub async fn to_replicated(api: &Api, view: &View, volume: MovedVolume, from: &s
     replicated::check_fits(&volume, size.bytes)?;
 
     let group = Group::alone(view, volume, from)?;
-    let remarks = remarks(view, &group.pods);
+    let mut remarks = remarks(view, &group.pods);
+    remarks.extend(lost_restore_points(api, &group.volumes).await);
+
     Ok(Plan { group, to: String::new(), class: Some(Class::Replicated), size, remarks })
 }
 

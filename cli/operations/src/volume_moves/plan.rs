@@ -3,10 +3,11 @@
 use crate::whatif::WhatIf;
 use crate::{admin, volumes};
 use anyhow::{bail, ensure};
-use skiff_client::Api;
+use skiff_client::{Api, ResultExt as _};
 use skiff_console::units::binary_bytes;
 use skiff_disruption::{Disruption, Fate, Obstacle, PodCost, Question, cost};
 use skiff_maintenance::procedures::is_transient;
+use skiff_routes::restore_points;
 use skiff_routes::volumes::{MOVE, MoveRequest};
 use skiff_storage::local_volumes::LocalVolume;
 use skiff_storage::volume_classes::Class;
@@ -142,7 +143,9 @@ impl Planner<'_> {
         let mut candidates = candidates.to_vec();
         candidates.sort_by_key(|node| std::cmp::Reverse(self.spare[node].as_ref().map_or(0, |spare| spare.bytes)));
 
-        let remarks = remarks(&self.cluster.view, &group.pods);
+        let mut remarks = remarks(&self.cluster.view, &group.pods);
+        remarks.extend(lost_restore_points(self.api, &group.volumes).await);
+
         let mut reasons = String::new();
         for to in candidates {
             match self.place(&group, size, &to) {
@@ -194,6 +197,21 @@ impl Planner<'_> {
 
 fn cost_of(view: &View, pod: &Key) -> Option<PodCost> {
     cost(view, &Question::about(Disruption::VolumeMove, view.pods.get(pod)?, jiff::Timestamp::now())).pods.pop()
+}
+
+/// A sentence for each volume with restore points, which do not move with it.
+pub(super) async fn lost_restore_points(api: &Api, volumes: &[MovedVolume]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for volume in volumes {
+        match api.request(&restore_points::LIST.at(volume.namespace.clone()), &()).await.if_supported() {
+            Ok(Some(listing)) if listing.points.iter().any(|(_, claims)| claims.contains(&volume.claim)) => {
+                sentences.push(format!("{volume} loses its restore points"));
+            }
+            Ok(_) => {}
+            Err(error) => sentences.push(format!("{volume} loses any restore points, which cannot be listed: {error}")),
+        }
+    }
+    sentences
 }
 
 /// The data that these pods lose when they restart, and what they wait for, as sentences.

@@ -87,6 +87,8 @@ pub fn list(machine: Leaving<'_>, voters: &[Voter], holdings: &Holdings, view: &
     if !movable.is_empty() && !are_moved {
         let fix = if machine.is_drainable {
             "pass --move-volumes"
+        } else if voters.iter().all(|voter| voter.name == name) {
+            "add another server first, and then pass --move-volumes"
         } else {
             "volumes can move only while their node is Ready"
         };
@@ -120,7 +122,8 @@ pub fn of_quorum(voters: &[Voter], name: &str) -> Option<String> {
     match quorum::without(voters, name, Absence::Leaves) {
         Quorum::Kept => None,
         Quorum::TooFewServers => Some(format!(
-            "{name} is the last server, so this DELETES THE CLUSTER; add another server first, or take a backup"
+            "{name} is the last server, so this DELETES THE CLUSTER; add another server first with `skiff cluster add --server`, \
+             or take a backup"
         )),
         Quorum::NeedsServer(other) => Some(format!(
             "the cluster would LOSE ITS QUORUM, because {other} is down; start it, or run `skiff cluster remove --lost {other}`"

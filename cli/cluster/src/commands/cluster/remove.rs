@@ -317,6 +317,12 @@ async fn uninstall(host: &Host, facts: &Facts, options: &Options) -> anyhow::Res
 
 /// Deletes a machine's server and Node, and points the kubeconfig at another server if it needs one.
 async fn delete(session: &Session<'_>, state: &State, name: &str, options: &Options) -> anyhow::Result<()> {
+    if state.server(name).is_some() {
+        eprintln!(
+            "warning: a kubeconfig from before the other servers joined, such as that of a CI job, may know only {name}; \
+             replace it with `skiff compose access grant` or `skiff kubeconfig create`"
+        );
+    }
     if options.dry_run {
         outln!("delete {name} from the cluster");
         return Ok(());
