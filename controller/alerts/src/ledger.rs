@@ -213,12 +213,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ledger_of_0_5_has_its_open_incident() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/0.5.0/alerts.json");
-        let ledger: Ledger = skiff_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    fn the_ledgers_of_earlier_releases_have_their_open_incident() {
+        for release in ["0.4.0", "0.5.0"] {
+            let path = format!("{}/../../tests/fixtures/{release}/alerts.json", env!("CARGO_MANIFEST_DIR"));
+            let ledger: Ledger = skiff_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
 
-        let incident = ledger.incidents.values().find(|incident| incident.scope == "default").unwrap();
-        assert_eq!(incident.message.subject.name, "crashing");
-        assert_eq!(incident.receivers.len(), 1);
+            let incident = ledger.incidents.values().find(|incident| incident.scope == "default").unwrap();
+            assert_eq!(incident.message.subject.name, "crashing");
+            assert_eq!(incident.receivers.len(), 1, "{release}");
+        }
     }
 }

@@ -1,17 +1,46 @@
 """Lets an earlier release write the files that `tests/fixtures/README.md` describes. Run it as root in tests/machines.
 
-python -m harness.record_fixtures backup|data BINARY FOLDER
+python -m harness.record_fixtures alerts|backup|data BINARY FOLDER
 """
 
 import contextlib
+import json
 import shutil
 import sys
+import tarfile
 import tempfile
 from pathlib import Path
 
+from harness.alerts import crashing, wait_for
 from harness.bench import Bench, Cluster, run, use_long_failure_timeouts, wait_until, workload, write_image
 from harness.compose import IDLE, Project, service
+from harness.receiver import Receiver
 from harness.volumes import claim, pod_with
+
+
+def stored_value(backup, key, first_field):
+    """The JSON object that a backup's store has under /skiff/KEY, unchanged."""
+    with tarfile.open(backup) as archive:
+        parts = [archive.extractfile(entry).read() for entry in archive if "store.snapshot" in entry.name]
+    snapshot = b"".join(parts).decode("latin-1")
+
+    # The snapshot has each version of a key in ascending order, followed by its value.
+    start = snapshot.index(f'{{"{first_field}":', snapshot.rindex(f"/skiff/{key}"))
+    _, end = json.JSONDecoder().raw_decode(snapshot, start)
+    return snapshot[start:end].encode("latin-1")
+
+
+def record_alerts(cluster, _binary, folder):
+    server = cluster["s1"]
+    backup = cluster.bench.dir / "backup.tar.gz"
+
+    with Receiver(cluster.bench) as receiver:
+        server.skiff("alerts", "add", receiver.url())
+        cluster.apply(crashing("crashing"))
+        wait_for(receiver, "firing", "crashing", timeout=300)
+        server.skiff("backup", "create", backup)
+
+    (folder / "alerts.json").write_bytes(stored_value(backup, "alerts/ledger", "term"))
 
 
 def record_backup(cluster, binary, folder):
@@ -52,7 +81,7 @@ def record_data(cluster, _binary, folder):
     server.skiff("image", "import", cluster.bench.dir / "empty.tar")
 
     pod = pod_with("data")
-    if "storageclasses" in cluster.kubectl("api-resources").stdout:
+    if "local-path" in cluster.kubectl("get", "storageclasses", check=False).stdout:
         cluster.apply(claim("data"))
     else:
         pod["volumes"] = [{"name": "data", "emptyDir": {}}]
@@ -69,7 +98,7 @@ def record_data(cluster, _binary, folder):
 
 
 def main(kind, binary, folder):
-    record = {"backup": record_backup, "data": record_data}[kind]
+    record = {"alerts": record_alerts, "backup": record_backup, "data": record_data}[kind]
     folder = Path(folder).resolve()
     folder.mkdir(parents=True, exist_ok=True)
     use_long_failure_timeouts(True)

@@ -73,7 +73,7 @@ def test_a_backup_of_0_4_has_its_project_with_releases_folder_and_kept_log(bench
     assert '"name":"db-vfxlmbkxhv-f72zv"' in log.stdout and " db one\n" in log.stdout
 
 
-@pytest.mark.parametrize("release", ["0.4.0"])
+@pytest.mark.parametrize("release", ["e895655", "41769933", "0.4.0"])
 def test_a_data_directory_has_its_objects_images_and_volume(bench, release):
     """Only Skiff's own client works here: kubectl and Python reject the stored CA once it has expired."""
     server = bench.boot("s1")

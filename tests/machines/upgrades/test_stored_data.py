@@ -19,6 +19,7 @@ from harness.compose import IDLE, Project, service, site
 from harness.maintenance import deploy_held_site, states, wait_for_budget
 from harness.moves import nodes_of
 from harness.receiver import Receiver
+from harness.record_fixtures import stored_value
 from harness.tools import require_variable
 from harness.upgrades import restart
 
@@ -60,15 +61,8 @@ def record_fixtures(cluster, binary, folder):
     shutil.copytree(server.data_dir / "agent/history", folder / "history")
     shutil.copytree(server.data_dir / "agent/kept-logs/shop", folder / "kept/shop")
 
-    with tarfile.open(folder / "backup.tar.gz") as archive:
-        parts = [archive.extractfile(entry).read() for entry in archive if "store.snapshot" in entry.name]
-    snapshot = b"".join(parts).decode("latin-1")
-
-    # The snapshot has each version of a key in ascending order, followed by its value.
-    for name, key, first in [("operations", "cluster/operations", "operations"), ("alerts", "alerts/ledger", "term")]:
-        start = snapshot.index(f'{{"{first}":', snapshot.rindex(f"/skiff/{key}"))
-        _, end = json.JSONDecoder().raw_decode(snapshot, start)
-        (folder / f"{name}.json").write_bytes(snapshot[start:end].encode("latin-1"))
+    (folder / "operations.json").write_bytes(stored_value(folder / "backup.tar.gz", "cluster/operations", "operations"))
+    (folder / "alerts.json").write_bytes(stored_value(folder / "backup.tar.gz", "alerts/ledger", "term"))
 
 
 def test_the_variables_history_and_running_drain_of_0_5_survive(bench):
