@@ -210,7 +210,8 @@ def test_only_a_user_with_rights_in_both_namespaces_joins_a_projects_network(ben
 def test_a_project_of_the_previous_version_keeps_its_pods_and_gets_addresses(bench):
     old = require_variable("SKIFF_RELEASE_0_3")
     cluster = Cluster(bench, agents=0)
-    services = {"my_api": site("one", ports=["8001:8080"], container_name="backend"), "proxy": site("proxy")}
+    # Without the address, the port would gain IPv6, which is a release.
+    services = {"my_api": site("one", ports=["0.0.0.0:8001:8080"], container_name="backend"), "proxy": site("proxy")}
     project = Project(cluster, "shop", services)
     project("up", binary=old)
     rows = project.rows()
