@@ -1,6 +1,6 @@
 """A Compose project on its second day: edits, a failed deploy and `down` keep its data and its other services."""
 
-from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+from harness.bench import BINARY, PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, type_line, wait_until
 from harness.compose import IDLE, Project, service
 from harness.providers import Bind, on
 from harness.workstation import Laptop
@@ -48,6 +48,11 @@ def test_a_project_keeps_its_data_and_untouched_services(bench):
     assert "web: http://shop.example (200 OK" in project("up").stdout
     assert "httpd -p 8080 -h /data" in project("top", "db").stdout
     project.sh("db", "echo 42 >/data/orders")
+
+    in_project, elsewhere = (machine.run("env", "-C", folder, BINARY, "ps") for folder in (project.dir, "/"))
+    assert in_project.stdout == elsewhere.stdout
+    assert ["skiff compose ps" in done.stderr for done in (in_project, elsewhere)] == [True, False]
+    assert "nothing was changed" in type_line(machine, f"{BINARY} drill node s1", "n")
     wait_for_shop("monday")
     first_database = only_process("db")
 
