@@ -1,15 +1,15 @@
 //! The global allocator: mimalloc, except for blocks of medium size.
 //!
 //! Objects are trees of small allocations, created by one thread and dropped by another, which mimalloc handles much
-//! faster than the C library. But it packs medium blocks into spans of up to 4 MiB, and one live block keeps its whole
-//! span in memory. Measurements: `docs/decisions/0024-mimalloc.md`.
+//! faster than the C library. But each thread has its own spans for each size of block, and one live block keeps its
+//! whole span in memory. The larger the blocks, the more of that is unused. Measurements: `docs/decisions/0024-mimalloc.md`.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 
 /// The sizes that go to the C library, which can release each free page.
-const MEDIUM_BYTES: RangeInclusive<usize> = (8 << 10) + 1..=512 << 10;
+const MEDIUM_BYTES: RangeInclusive<usize> = (1 << 10) + 1..=512 << 10;
 
 #[global_allocator]
 static ALLOCATOR: BySize = BySize;
