@@ -23,11 +23,12 @@ CONNECTIONS_PER_SECOND = 500
 _HEADERS = {
     "user-agent": "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
     "accept": "text/html,application/xhtml+xml,*/*;q=0.8",
+    "accept-encoding": "gzip, deflate, br, zstd",
     "accept-language": "en-GB,en;q=0.5",
     "cookie": "session=" + "0123456789abcdef" * 6,
 }
 # The frame types and flags of RFC 9113, section 6.
-_DATA, _HEAD, _SETTINGS, _PING, _GO_AWAY = 0, 1, 4, 6, 7
+_DATA, _HEAD, _SETTINGS, _PING, _GO_AWAY, _WINDOW_UPDATE = 0, 1, 4, 6, 7, 8
 _END_STREAM = _ACK = 1
 _END_HEADERS = 4
 
@@ -40,6 +41,7 @@ class Visitor:
         self.reader = reader
         self.writer = writer
         self.steps = 0
+        self.body_bytes = 0
 
     async def _head_of(self, path: str) -> bytes:
         lines = [f"GET {path} HTTP/1.1", f"host: {self.host}", *map(": ".join, _HEADERS.items()), "", ""]
@@ -48,8 +50,19 @@ class Visitor:
 
     async def http1(self) -> bool:
         head = await self._head_of("/")
-        await self.reader.readexactly(int(head.partition(b"content-length:")[2].split()[0]))
+        if b"transfer-encoding: chunked" in head:
+            await self._read_chunks()
+        else:
+            length = int(head.partition(b"content-length:")[2].split()[0])
+            self.body_bytes = len(await self.reader.readexactly(length))
         return head.startswith(b"http/1.1 200")
+
+    async def _read_chunks(self) -> None:
+        self.body_bytes = 0
+        while length := int(await self.reader.readline(), 16):
+            await self.reader.readexactly(length + 2)
+            self.body_bytes += length
+        await self.reader.readexactly(2)
 
     async def download(self) -> bool:
         if self.steps == 0 and not (await self._head_of("/large")).startswith(b"http/1.1 200"):
@@ -59,7 +72,7 @@ class Visitor:
         return True
 
     async def http2(self) -> bool:
-        preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0) if self.steps == 0 else b""
+        preface = _preface() if self.steps == 0 else b""
         self.writer.write(preface + _frame(_HEAD, _END_STREAM | _END_HEADERS, 2 * self.steps + 1, self._fields()))
 
         is_ok = False
@@ -89,6 +102,12 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
 
 
+def _preface() -> bytes:
+    """As a browser does, it widens the connection's window, which a few pages would otherwise use up."""
+    window = _frame(_WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4, "big"))
+    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0) + window
+
+
 def _string(text: str) -> bytes:
     return bytes([len(text)]) + text.encode()
 
@@ -115,6 +134,7 @@ async def visit(options: argparse.Namespace, number: int, tls: ssl.SSLContext, t
                 visitor = Visitor(options.host, *await asyncio.wait_for(opening, PATIENCE_SECONDS))
             is_served = await asyncio.wait_for(STEPS[options.kind](visitor), PATIENCE_SECONDS)
             visitor.steps += 1
+            tally["body_bytes"] += visitor.body_bytes
         except (OSError, EOFError, asyncio.exceptions.TimeoutError):
             is_served = False
 
@@ -161,6 +181,7 @@ async def measure(options: argparse.Namespace) -> None:
         "cpu_us": 1e6 * cpu / served,
         "rate": served / (time.monotonic() - started),
         "memory_kib": (memory_kib(options.pids) - memory_before) / options.count,
+        "body_kib": tally["body_bytes"] / tally["served"] / 1024,
         "failed": tally["failed"],
     }
     print(json.dumps(figures), flush=True)
