@@ -42,6 +42,7 @@ pub fn main(version: &'static str) -> std::process::ExitCode {
     skiff_runtime::maybe_run_helper();
     skiff_node::dataplane::maybe_run();
     skiff_daemon::upgrade::maybe_run_watchdog();
+    allocator::save_idle_memory();
 
     skiff_identity::install_crypto();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
