@@ -5,7 +5,9 @@ It runs in the network of the clients, and prints its figures as one line of JSO
 
 import argparse
 import asyncio
+import asyncio.sslproto
 import collections
+import gc
 import json
 import os
 import random
@@ -19,6 +21,7 @@ PAUSE_SECONDS = 4
 PATIENCE_SECONDS = 10
 DOWNLOAD_BYTES_PER_SECOND = 64 << 10
 CONNECTIONS_PER_SECOND = 500
+TLS_RECORD_BYTES = 16 << 10
 
 _HEADERS = {
     "user-agent": "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
@@ -200,6 +203,11 @@ def main() -> None:
 
     _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
+
+    # By default, each connection clears a buffer of 256 KiB, and each full collection visits every connection. With
+    # 10,000 of them, this process would fall behind and time out by itself.
+    asyncio.sslproto.SSLProtocol.max_size = TLS_RECORD_BYTES
+    gc.disable()
     asyncio.run(measure(parser.parse_args()))
 
 
