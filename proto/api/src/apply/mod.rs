@@ -301,13 +301,20 @@ pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
         return;
     }
 
-    let before = meta::list_at(old_metadata, &["managedFields"]);
-    let after = meta::list_at(new_metadata, &["managedFields"]);
+    let before = entries_by_identity(old_metadata);
+    let after = entries_by_identity(new_metadata);
     if before.len() == after.len()
         && before.iter().zip(after).all(|(old_entry, new_entry)| meta::equal_except(old_entry, new_entry, &["time"]))
     {
         *new = old.clone();
     }
+}
+
+/// The stored order is by time, so a new timestamp alone can change it.
+fn entries_by_identity(metadata: &Value) -> Vec<&Value> {
+    let mut entries = Vec::from_iter(meta::list_at(metadata, &["managedFields"]));
+    entries.sort_by_key(|entry| ["manager", "operation", "apiVersion", "subresource"].map(|key| entry[key].as_str()));
+    entries
 }
 
 /// An empty object with its type's always-present fields, so that writers own only the values that they add.

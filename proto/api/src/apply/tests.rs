@@ -153,3 +153,17 @@ fn creates_of_similar_objects_own_their_own_fields() {
     assert_eq!(owned(json!({"a": "2"}), json!({"name": "db", "image": "j"})), first.replace("web", "db"));
     assert_eq!(owned(json!({"a": "2"}), json!({"name": "web"})), first.replace("\"f:image\":{},", ""));
 }
+
+#[test]
+fn a_timestamp_that_reorders_the_managers_is_no_change() {
+    let entry = |manager: &str, time: &str| json!({"manager": manager, "operation": "Apply", "time": time});
+    let object = |entries: [Value; 2]| json!({"metadata": {"managedFields": Value::from_iter(entries)}});
+    let old = object([entry("one", "1"), entry("two", "1")]);
+
+    for (second, is_restored) in [("one", true), ("three", false)] {
+        let mut new = object([entry("two", "1"), entry(second, "2")]);
+        restore_times_if_unchanged(&old, &mut new);
+
+        assert_eq!(new == old, is_restored, "{second}");
+    }
+}
