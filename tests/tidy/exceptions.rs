@@ -60,8 +60,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/compose/", &[]),
     ("cli/cluster/src/commands/compose/config.rs", &["services", "profiles"]),
     // An image's configuration.
-    ("cli/projects/src/images/inspect.rs", &["Id", "Volumes", "rootfs"]),
-    ("cli/projects/src/releases/mod.rs", &["Id"]),
+    ("cli/projects/src/images/inspect.rs", &["Id", "rootfs"]),
+    ("cli/projects/src/releases/migration.rs", &["Id"]),
+    ("cli/projects/src/volumes/migration.rs", &["Volumes"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/components/openapi/", &[]),

@@ -2,7 +2,9 @@
 //!
 //! Objects are trees of small allocations, created by one thread and dropped by another, which mimalloc handles much
 //! faster than the C library. But each thread has its own spans for each size of block, and one live block keeps its
-//! whole span in memory. The larger the blocks, the more of that is unused. Measurements: `docs/decisions/0024-mimalloc.md`.
+//! whole span in memory. The larger the blocks, the more of that is unused.
+//!
+//! Measurements: `docs/decisions/0024-mimalloc.md`.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
