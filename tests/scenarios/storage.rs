@@ -27,8 +27,9 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
 
     let get_node = "get pod ledger-1 -o 'jsonpath={.spec.nodeName}'";
     let before = k.run(get_node)?;
-    k.run("delete pod ledger-0 ledger-1")?;
-    k.until("get pods", |pods| pods.matches("1/1").count() == 2)?;
+    // kubectl's own wait has no limit, and follows a name, which the replacement takes within milliseconds.
+    k.run("delete pod ledger-0 ledger-1 --wait=false")?;
+    wait_for_starts("ledger-0", 2)?;
     wait_for_starts("ledger-1", 2)?;
     ensure!(k.run(get_node)? == before, "it is not where its volume is");
 
