@@ -31,6 +31,7 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
     k.run("delete pod ledger-0 ledger-1 --wait=false")?;
     wait_for_starts("ledger-0", 2)?;
     wait_for_starts("ledger-1", 2)?;
+    k.until("get pods", |pods| pods.matches("1/1").count() == 2)?;
     ensure!(k.run(get_node)? == before, "it is not where its volume is");
 
     k.run("scale statefulset/ledger --replicas=0")?;
