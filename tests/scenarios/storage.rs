@@ -27,7 +27,7 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
 
     let get_node = "get pod ledger-1 -o 'jsonpath={.spec.nodeName}'";
     let before = k.run(get_node)?;
-    // kubectl's own wait has no limit, and follows a name, which the replacement takes within milliseconds.
+    // kubectl 1.34 can wait forever for a deleted pod whose replacement has the same name.
     k.run("delete pod ledger-0 ledger-1 --wait=false")?;
     wait_for_starts("ledger-0", 2)?;
     wait_for_starts("ledger-1", 2)?;

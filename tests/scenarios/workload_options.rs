@@ -51,7 +51,7 @@ pub fn stateful_sets(local: &Local) -> anyhow::Result<()> {
 
     k.run(r#"patch statefulset s -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'"#)?;
     k.run("set env statefulset/s MOOD=calm")?;
-    k.run("delete pod s-1")?;
+    k.run("delete pod s-1 --wait=false")?;
     k.until(MOODS, |pods| pods.trim() == "s-0=sunny s-1=calm s-2=sunny")?;
     end(&k, "some-members")
 }

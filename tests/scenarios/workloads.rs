@@ -40,7 +40,7 @@ pub fn stateful_set(local: &Local) -> anyhow::Result<()> {
 
     let uid = "get pod members-1 -o 'jsonpath={.metadata.uid}'";
     let before = kubectl.run(uid)?;
-    kubectl.run("delete pod members-1")?;
+    kubectl.run("delete pod members-1 --wait=false")?;
     kubectl.until(uid, |now| !now.is_empty() && now != before)?;
     kubectl.expect_output("rollout status statefulset/members --timeout=120s", &["complete"])?;
     wait_for_response("members-2", "members-1")?;

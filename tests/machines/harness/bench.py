@@ -566,6 +566,14 @@ class Cluster:
         cache = self.bench.dir / "kubectl-cache"
         return self.bench.run(KUBECTL, "--kubeconfig", self.kubeconfig, "--cache-dir", cache, *arguments, **options)
 
+    def delete_member(self, name):
+        """Deletes a StatefulSet's pod. kubectl 1.34 can wait forever for that, since the replacement has its name."""
+        get = ("get", "pod", name, "--ignore-not-found", "--output=jsonpath={.metadata.uid}")
+        uid = self.kubectl(*get).stdout
+
+        self.kubectl("delete", "pod", name, "--wait=false")
+        wait_until(f"{name} is deleted", lambda: self.kubectl(*get).stdout != uid, timeout=120, pause=0.3)
+
     def apply(self, *objects):
         self.kubectl("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 

@@ -53,7 +53,10 @@ pub fn postgres(local: &Local) -> anyhow::Result<()> {
     ensure!(stdout == format!("{ROWS}\n"), "{stdout:?}");
 
     // A replacement pod finds the data on the PVC.
-    k.run("delete pod postgres-0")?;
+    let uid = "get pod postgres-0 -o jsonpath={.metadata.uid}";
+    let before = k.run(uid)?;
+    k.run("delete pod postgres-0 --wait=false")?;
+    k.until(uid, |now| now != before)?;
     k.expect_output("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
     k.until("get pod -l app=postgres", |output| output.contains("1/1"))?;
     let stdout = k.pipe(psql, "select count(*) from t;\n")?;
