@@ -1,6 +1,7 @@
 """The site. A POST uploads a file as an order, and returns the path at which its sender can download it."""
 
 import hmac
+import os
 import re
 import signal
 import threading
@@ -10,6 +11,20 @@ from database import query
 from settings import SECRET_KEY, TITLE, UPLOADS
 
 UPLOAD_BYTES_MAX = 10 << 20
+
+
+def store(name: str, content: bytes) -> None:
+    """Syncs the file and its folder. Otherwise a power cut could leave a committed order without its file."""
+    with open(UPLOADS / name, "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+
+    folder = os.open(UPLOADS, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -32,7 +47,7 @@ class Handler(BaseHTTPRequestHandler):
 
         content = self.rfile.read(int(length))
         name = hmac.new(SECRET_KEY, content, "sha256").hexdigest()
-        (UPLOADS / name).write_bytes(content)
+        store(name, content)
         query(f"insert into orders (name) values ('{name}') on conflict do nothing")
         self.respond(f"/uploads/{name}\n".encode())
 

@@ -121,6 +121,10 @@ def test_the_shop_outlives_each_rented_machine(bench: Bench) -> None:
 
     select = "from database import query; print(*(row[0] for row in query('select name from orders')))"
     stored = set(shop.compose("exec", "-T", "web", "python3", "-c", select).stdout.split())
+    list_uploads = (
+        "from settings import UPLOADS; print(*(file.name for file in UPLOADS.iterdir() if file.stat().st_size))"
+    )
+    uploads = set(shop.compose("exec", "-T", "web", "python3", "-c", list_uploads).stdout.split())
     confirmed = {order.name for order in by_address.orders + by_name.orders if order.name}
 
     with recording("rented") as table:
@@ -132,7 +136,7 @@ def test_the_shop_outlives_each_rented_machine(bench: Bench) -> None:
             title = f"{what} that failed in `skiff reboot --all`, of {len(group.since(start)):,}"
             table.add(title, "", len(group.errors(start)))
 
-    assert confirmed <= stored
+    assert confirmed <= stored <= uploads
     assert viewers.errors(start) == []
     # Every order reaches the shop. It connects to its database only once, and gives no response while that restarts.
     assert [error for error in by_name.errors(start) if "HTTP 502" not in error] == []
