@@ -6,7 +6,7 @@ use crate::commands::{
     reboot, scale, secrets_encrypt, status, storage, timeline, token, token_key, uncordon, upgrade, usage, volume,
 };
 use crate::machine::{Machine, Pending};
-use crate::{help, kubectl_habits};
+use crate::{docker_habits, help, kubectl_habits};
 use anyhow::Context as _;
 use skiff_console::print::print_bytes;
 use skiff_operations::connection::move_leading_flags;
@@ -167,9 +167,14 @@ pub fn complete(root: clap::Command, machine: &dyn Machine) -> clap::Command {
     help::with_examples(help::with_groups(kubectl_habits::with_listing_flags(root, "")), "skiff")
 }
 
-/// Returns the process's arguments, with the command first. Exits if that is one of kubectl's.
+/// Returns the process's arguments, with the command first. Prints a hint if that is one of Docker's, and exits if it
+/// is one of kubectl's.
 pub fn arguments() -> Vec<OsString> {
     let arguments = move_leading_flags(std::env::args_os().collect());
+    if let Some(hint) = docker_habits::hint(&arguments).filter(|_| docker_habits::is_in_project()) {
+        eprintln!("{hint}");
+    }
+
     if let Some(error) = kubectl_habits::redirect(&arguments) {
         eprintln!("{error}");
         std::process::exit(USAGE_ERROR);

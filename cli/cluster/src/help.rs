@@ -39,7 +39,7 @@ fn with_list(root: Command, groups: &[(&str, &[&str])], footer: &str) -> Command
     let width = groups.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
 
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
-    for (heading, names) in groups {
+    for (heading, names) in groups.iter().filter(|(_, names)| names.iter().any(|name| is_present(&root, name))) {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for name in names.iter().filter(|name| is_present(&root, name)) {
             let about = find(&root, name).and_then(Command::get_about);
@@ -116,11 +116,6 @@ pub fn with_short_summaries(root: Command) -> Command {
     };
     let shorten_roles = |parent: Command| parent.mut_subcommand("server", shorten).mut_subcommand("agent", shorten);
     shorten_roles(root).mut_subcommand("install", shorten_roles)
-}
-
-/// Whether the working directory has a Compose file.
-pub fn is_in_project() -> bool {
-    skiff_compose::DEFAULT_FILES.iter().any(|name| std::path::Path::new(name).is_file())
 }
 
 pub fn examples() -> impl Iterator<Item = &'static str> {

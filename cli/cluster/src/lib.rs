@@ -14,6 +14,7 @@ extern crate skiff_console;
 pub mod cli;
 mod commands;
 pub mod dashboard;
+pub mod docker_habits;
 mod forwarding;
 pub mod help;
 pub mod kubectl_habits;

@@ -88,10 +88,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::ReleaseCgroup => handover::release()?,
         Command::Builder(args) => return block_on(1, async { builder::run(args) }),
         Command::Container(args) => return block_on(2, container::run(args)),
-        Command::Short(verb) => {
-            verb.hint_at_compose();
-            return block_on(2, container::run(verb.into()));
-        }
+        Command::Short(verb) => return block_on(2, container::run(verb.into())),
         // This must run before any thread is spawned, because it creates namespaces.
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),

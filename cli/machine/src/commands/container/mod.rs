@@ -150,24 +150,6 @@ pub struct WithDataDir<T: clap::Args> {
     args: T,
 }
 
-impl ContainerShortcut {
-    /// Docker's `ps`, `stop` and `rm` also cover the containers of a Compose project, and these do not.
-    pub fn hint_at_compose(&self) {
-        let verb = match self {
-            ContainerShortcut::Run(_) => return,
-            ContainerShortcut::Ps(_) => "ps",
-            ContainerShortcut::Stop(_) => "stop",
-            ContainerShortcut::Rm(_) => "rm",
-        };
-
-        if skiff_cluster::help::is_in_project() {
-            eprintln!(
-                "hint: `skiff {verb}` is for standalone containers; for this project, run `skiff compose {verb}`"
-            );
-        }
-    }
-}
-
 impl From<ContainerShortcut> for ContainerArgs {
     fn from(shortcut: ContainerShortcut) -> ContainerArgs {
         let (verb, data_dir) = match shortcut {
