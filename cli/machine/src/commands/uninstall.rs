@@ -22,7 +22,7 @@ use std::process::ExitCode;
 /// Lets systemd stop the shutdown unit, without running its command.
 const ALLOW_STOP: &str = "[Unit]\nRefuseManualStop=no\n[Service]\nExecStop=\nExecStop=/bin/true\n";
 
-/// Stop this machine's server, agent and pods, and remove Skiff; --purge also deletes volumes and backups
+/// Remove Skiff from this machine, and delete its pods, store, keys and logs; --purge also deletes volumes and backups
 #[derive(clap::Args, Debug)]
 pub struct UninstallArgs {
     /// Also delete this machine's volumes and backups

@@ -33,7 +33,7 @@ const IMAGES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Agents are still connecting to such a server.
 const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Drain a host, uninstall Skiff there over SSH, and delete it from the cluster
+/// Drain a host, take it out of the cluster, and delete its store, images and logs over SSH; --purge also its volumes
 ///
 /// The command fails before it changes anything if the cluster would lose its quorum, its last server or the only copy
 /// of some data, or if a workload would be left with no pod that runs. After an interruption, run it again.

@@ -51,7 +51,7 @@ enum Command {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Remove Ceph and the class, once no volume is left
+    /// Remove Ceph and the class, and delete its data on all machines, once no volume is left
     Disable {
         #[command(flatten)]
         confirm: ConfirmArgs,
