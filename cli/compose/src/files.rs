@@ -62,7 +62,7 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
             context.warn(external.advice());
         }
         context.result.externals.insert(external);
-    } else if let Some(content) = content(context, section, &source, &mut definition, &name)? {
+    } else if let Some(content) = content(context, section, &source, &mut definition)? {
         is_secret |= content.is_sensitive;
         file.content = content.bytes;
         file.mode |= content.execute_bits;
@@ -103,13 +103,12 @@ pub struct Content {
     execute_bits: u32,
 }
 
-/// Reads a secret or config that is not external. `None` if its file is missing, which is then noted for `object`.
+/// Reads a secret or config that is not external. `None` if its file is missing, which is then noted once.
 pub fn content(
     context: &mut Context<'_>,
     section: &str,
     source: &str,
     definition: &mut Fields,
-    object: &str,
 ) -> anyhow::Result<Option<Content>> {
     let variables = &context.project.variables;
     if let Some(variable) = definition.text("environment")? {
@@ -139,9 +138,11 @@ pub fn content(
     }
 
     if !Path::new(&path).exists() {
-        let advice = if is_secret { ", or `skiff compose env import` from a machine that has it" } else { "" };
-        let message = format!("{}: {path} does not exist; the object {object} needs it{advice}", definition.path);
-        context.result.missing.push(message);
+        let advice = if is_secret { ", or run `skiff compose env import` on a machine that has it" } else { "" };
+        let message = format!("{}: {path} does not exist; create it{advice}", definition.path);
+        if !context.result.missing.contains(&message) {
+            context.result.missing.push(message);
+        }
         return Ok(None);
     }
 

@@ -30,7 +30,7 @@ pub fn convert(
     }
 
     if site.rest.contains_key("password") {
-        if let Some(users) = users(context, site, name)? {
+        if let Some(users) = users(context, site)? {
             let content = json!({"data": {"auth": base64::encode(users.as_bytes())}});
             let secret = context.object("Secret", name, Some(&draft.service.name), content);
             draft.service.objects.push(secret);
@@ -59,7 +59,7 @@ fn allowed(site: &mut Fields) -> anyhow::Result<String> {
 }
 
 /// The htpasswd file, or `None` if the secret's own file is missing.
-fn users(context: &mut Context<'_>, site: &mut Fields, object: &str) -> anyhow::Result<Option<String>> {
+fn users(context: &mut Context<'_>, site: &mut Fields) -> anyhow::Result<Option<String>> {
     let path = site.at("password");
     let source = site.text("password")?;
     let source =
@@ -73,7 +73,7 @@ fn users(context: &mut Context<'_>, site: &mut Fields, object: &str) -> anyhow::
     ensure!(!is_external, "{path}: the secret {source} is external; give it a `file` or an `environment`");
     files::ensure_one_source(&definition, false)?;
 
-    let Some(content) = files::content(context, "secrets", &source, &mut definition, object)? else { return Ok(None) };
+    let Some(content) = files::content(context, "secrets", &source, &mut definition)? else { return Ok(None) };
     let users = skiff_base::text::decode(&content.bytes).map_err(anyhow::Error::from).and_then(|text| htpasswd(&text));
     users.map(Some).with_context(|| format!("{path}: the secret {source}"))
 }

@@ -882,3 +882,12 @@ fn a_variable_that_an_override_replaces_is_not_missed() {
     let second = with_settings(&files, Settings { deployed, ..Settings::default() }).unwrap();
     assert!(second.missing.is_empty(), "{:?}", second.missing);
 }
+
+#[test]
+fn the_missing_file_of_a_shared_secret_is_reported_once() {
+    let text =
+        "{services: {a: {image: i, secrets: [key]}, b: {image: i, secrets: [key]}}, secrets: {key: {file: key}}}";
+    let missing = project(&[("compose.yaml", text.as_bytes())], None).unwrap().missing;
+
+    assert!(matches!(&missing[..], [only] if only.contains("/key does not exist; create it")), "{missing:?}");
+}

@@ -90,7 +90,7 @@ fn advice(path: &Path, failure: ErrorKind) -> &'static str {
         ErrorKind::PermissionDenied => {
             " (use sudo, or save the output of `sudo skiff kubeconfig create $USER --admin` as ~/.kube/config)"
         }
-        ErrorKind::NotFound => " (set KUBECONFIG, or start a cluster with `skiff up`)",
+        ErrorKind::NotFound => " (create a cluster with `skiff cluster create HOST`, or set KUBECONFIG)",
         _ => "",
     }
 }
