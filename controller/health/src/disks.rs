@@ -4,7 +4,7 @@ use crate::findings::{Findings, REDACTED};
 use crate::machines::condition;
 use crate::observations::Observations;
 use skiff_health::disk::{DiskFault, DiskHealth, Space};
-use skiff_health::shortage::{Consumer, Lack};
+use skiff_health::shortage::{Consumer, Lack, NodeShortage};
 use skiff_health::text::{duration, names};
 use skiff_health::usage::{Content, DiskConsumer};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
@@ -111,14 +111,23 @@ fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<P
             Some("removes unused images, evicts pods whose own files fill it, and prefers other nodes".into());
     }
 
-    let Some(consumer) = &disk.consumer else { return Some(problem.with_evidence([usage(&disk.space)])) };
-    if !consumer.stopped.is_empty() {
+    if disk.consumer.as_ref().is_some_and(|consumer| !consumer.stopped.is_empty()) {
         problem.severity = Severity::Critical;
         problem.action =
             Some("has stopped the pods whose volumes have grown, and starts them when the disk has room".into());
     }
-    problem.redacted_evidence = Some(format!("{}; {REDACTED}", usage(&disk.space)));
-    Some(problem.with_evidence([blame(consumer), usage(&disk.space)]))
+    // No survey counts the files of an evicted pod, which fill the disk until they are deleted.
+    let evicted = eviction(seen, name).filter(|_| grower.is_none());
+    let evicted = evicted.map(|(_, Consumer { namespace, pod, .. })| {
+        format!("pod {namespace}/{pod} was evicted because of its files outside volumes")
+    });
+
+    let mut evidence: Vec<_> = evicted.into_iter().chain(disk.consumer.as_ref().map(blame)).collect();
+    if !evidence.is_empty() {
+        problem.redacted_evidence = Some(format!("{}; {REDACTED}", usage(&disk.space)));
+    }
+    evidence.push(usage(&disk.space));
+    Some(problem.with_evidence(evidence))
 }
 
 fn blame(DiskConsumer { item, grown_bytes, stopped }: &DiskConsumer) -> String {
@@ -132,10 +141,15 @@ fn blame(DiskConsumer { item, grown_bytes, stopped }: &DiskConsumer) -> String {
     line
 }
 
+/// A node's recent eviction for disk space, and the pod that caused it.
+fn eviction<'s>(seen: &'s Observations, name: &str) -> Option<(&'s NodeShortage, &'s Consumer)> {
+    let shortage = seen.shortages_of(name).iter().find(|shortage| shortage.lack == Lack::DiskSpace)?;
+    Some((shortage, shortage.consumer.as_ref().filter(|consumer| !consumer.pod.is_empty())?))
+}
+
 /// An eviction frees the disk at once, and the pod's replacement would fill it again unnoticed.
 fn eviction_problem(seen: &Observations, name: &str) -> Option<Problem> {
-    let shortage = seen.shortages_of(name).iter().find(|shortage| shortage.lack == Lack::DiskSpace)?;
-    let Consumer { namespace, pod, .. } = shortage.consumer.as_ref().filter(|consumer| !consumer.pod.is_empty())?;
+    let (shortage, Consumer { namespace, pod, .. }) = eviction(seen, name)?;
     let summary = format!("a disk of node {name} has recently been full");
 
     let mut problem =

@@ -132,11 +132,13 @@ fn failover(seen: &Observations, name: &str) -> Option<String> {
 
     let spares = seen.view.pods.values().filter(|pod| pod.spare_for.is_some() && replicas.contains(pod.replica_id()));
     let ready = spares.filter(|pod| skiff_reconcile::serving::serves(&seen.view, pod)).count();
-    Some(format!(
-        "took its {} out of service, and has {} ready elsewhere",
-        count(replicas.len(), "pod"),
-        count(ready, "replacement")
-    ))
+    let withdrawal = format!("took its {} out of service", count(replicas.len(), "pod"));
+
+    // The replacement of a fenced pod is not a spare, so it may serve although the count is 0.
+    Some(match ready {
+        0 => withdrawal,
+        _ => format!("{withdrawal}, and has {} ready elsewhere", count(ready, "replacement")),
+    })
 }
 
 fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {

@@ -271,6 +271,18 @@ fn a_machine_stays_a_problem_after_its_pods_were_replaced() {
 }
 
 #[test]
+fn a_failover_without_a_ready_spare_reports_only_the_withdrawal() {
+    let withdraw = |world: &mut World| {
+        world.power_off(&["a1"]);
+        let suspected = conditions(&[("Ready", "True"), ("skiff.dev/Suspected", "True")]);
+        world.pod(1, json!({"status": {"conditions": suspected}}));
+    };
+    let expected = ["Critical MachineLost Machine a1", "Warning WorkloadDegraded Deployment shop/web <- Machine a1"];
+
+    assert_eq!(check(withdraw, &expected).problems[0].action.as_deref(), Some("took its 1 pod out of service"));
+}
+
+#[test]
 fn without_a_quorum_no_site_is_up() {
     let lose_two = |world: &mut World| {
         world.power_off(&["s2", "s3"]);

@@ -96,6 +96,15 @@ fn a_full_disk_or_table_names_its_consumer() {
     let report = check(|world| lack(world, &[shortage(Lack::DiskSpace, 5)]), &["Warning DiskFull Machine a1"]);
     assert_names_only_to_administrators(report, "shop/web-1 has filled it");
 
+    let delete_slowly = |world: &mut World| {
+        world.report("a1", |health| {
+            health.disks = disk(95, None);
+            health.shortages = vec![shortage(Lack::DiskSpace, 5)];
+        });
+    };
+    let report = check(delete_slowly, &["Warning DiskFull Machine a1"]);
+    assert_names_only_to_administrators(report, "shop/web-1 was evicted");
+
     let track_connections = |world: &mut World| {
         world.report("a1", |health| {
             health.faults = vec!["the conntrack table is 95 % full".into()];
