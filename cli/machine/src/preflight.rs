@@ -9,6 +9,7 @@ use skiff_operations::doctor::host::HostOptions;
 use skiff_operations::doctor::report::DoctorReport;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub const LAYER_PORT: u16 = 6445;
 pub const VXLAN_PORT: u16 = 4789;
@@ -19,6 +20,8 @@ const PORTS: [(&str, u16, &str); 4] = [
     ("tcp", LAYER_PORT, "use another --layer-port on all nodes"),
     ("udp", VXLAN_PORT, "VXLAN needs it; use --overlay wireguard instead"),
 ];
+const HOLDER_ATTEMPTS: u32 = 5;
+const HOLDER_PAUSE: Duration = Duration::from_millis(200);
 
 const UNPRIVILEGED: &str = "this host: it is an unprivileged container (a user namespace), in which Skiff cannot run \
                             pods reliably: use a virtual machine";
@@ -132,16 +135,23 @@ fn overlay(dir: &Path) -> anyhow::Result<()> {
 
 /// Returns a fault if a program other than Skiff listens on the port.
 fn check_port((protocol, port, advice): (&str, u16, &str)) -> Option<String> {
-    let tables =
-        ["", "6"].map(|family| fs::read_to_string(format!("/proc/net/{protocol}{family}")).unwrap_or_default());
-    let inode = tables.iter().flat_map(|table| table.lines()).find_map(|line| listener(line, port))?;
-    let holder = match command_holding(inode) {
-        Some(command) if is_skiff(&command) => return None,
-        Some(command) => command.split('\0').next().unwrap_or_default().to_owned(),
-        None if protocol == "udp" && nix::net::if_::if_nametoindex("skiff.vx").is_ok() => return None,
-        None => "another program".into(),
-    };
-    Some(format!("port {port}/{protocol} is in use by {holder}: {advice}"))
+    let fault = |holder: &str| Some(format!("port {port}/{protocol} is in use by {holder}: {advice}"));
+
+    for _ in 0..HOLDER_ATTEMPTS {
+        let tables =
+            ["", "6"].map(|family| fs::read_to_string(format!("/proc/net/{protocol}{family}")).unwrap_or_default());
+        let inode = tables.iter().flat_map(|table| table.lines()).find_map(|line| listener(line, port))?;
+
+        match command_holding(inode).filter(|command| !command.is_empty()) {
+            Some(command) if is_skiff(&command) => return None,
+            Some(command) => return fault(command.split('\0').next().unwrap_or_default()),
+            None if protocol == "udp" && nix::net::if_::if_nametoindex("skiff.vx").is_ok() => return None,
+            // The holder may be exiting, as a server does after its address has changed.
+            None => std::thread::sleep(HOLDER_PAUSE),
+        }
+    }
+
+    fault("another program")
 }
 
 /// The socket's inode, if this line of `/proc/net/{tcp,udp}` is an unconnected socket on the port.
