@@ -31,6 +31,11 @@ def kubectl_drain(cluster, node):
     return cluster.kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=100s")
 
 
+def wait_for_ports(cluster):
+    """A replacement has to open the ports of its original, which the node reports a moment after they serve."""
+    wait_until("all pods listen", lambda: all(map(listens, cluster.pods().values())))
+
+
 def quota(pods):
     return {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": {"pods": pods}}}
 
@@ -38,6 +43,7 @@ def quota(pods):
 def test_a_single_replica_serves_throughout_a_drain_and_a_shutdown(bench):
     cluster = Cluster(bench, agents=1)
     deploy_on(cluster, "s1", workload("Deployment", "web", unprobed_pod(1)), service("web", CLUSTER_IP), quota("1"))
+    wait_for_ports(cluster)
 
     with visitors(cluster) as traffic:
         drain(cluster, "s1")
@@ -80,7 +86,7 @@ def test_kubectl_drain_and_rebalance(bench):
     database = workload("StatefulSet", "db", unprobed_pod(3), replicas=2, podManagementPolicy="Parallel")
     deploy_on(cluster, "a1", web, database, service("web", CLUSTER_IP), service("db", "10.43.0.81"))
 
-    wait_until("all pods listen", lambda: all(map(listens, cluster.pods().values())))
+    wait_for_ports(cluster)
     cluster.kubectl("cordon", "a1")
     cluster.kubectl("drain", "a1", "--delete-emptydir-data", "--dry-run=server")
     assert all(MOVE not in pod["metadata"].get("annotations", {}) for pod in cluster.pods().values())
@@ -144,6 +150,7 @@ def test_a_shutdown_honours_a_long_grace_period_and_waits_for_no_spare_that_cann
     container["command"][2] = container["command"][2].replace("trap exit TERM", slow_exit)
     web = workload("Deployment", "web", pod, annotations={"skiff.dev/failover": "spare"})
     deploy_on(cluster, "s3", web, service("web", CLUSTER_IP))
+    wait_for_ports(cluster)
 
     cluster["s3"].sh("touch /var/lib/marks/slow")
     with visitors(cluster) as traffic:
