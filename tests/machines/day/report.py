@@ -10,6 +10,7 @@ from day.judge import LIMITS
 from day.observations import Observations, Problem
 
 _FAULTS_SHOWN = 15
+_MEMORY_STEP_MIB = 10
 
 
 def figures(seen: Observations) -> Iterator[str]:
@@ -47,9 +48,19 @@ def faults(verdict: dict[str, list[str]]) -> Iterator[str]:
         yield from (f"    {fault}" for fault in list(examples.values())[:_FAULTS_SHOWN])
 
 
+def _memory_steps(seen: Observations) -> Iterator[tuple[float, str]]:
+    shown: dict[int, float] = {}
+    for sample in seen.samples:
+        for process in sample.processes:
+            if abs(process.memory_mib - shown.get(process.pid, 0)) >= _MEMORY_STEP_MIB:
+                shown[process.pid] = process.memory_mib
+                yield sample.period.end, f"MEMORY {process.machine} {process.role}: {process.memory_mib:.0f} MiB"
+
+
 def timeline(seen: Observations) -> Iterator[str]:
-    """The events, failed requests, problems and journals in one order, in seconds since the sites opened."""
+    """The events, failed requests, problems, memory and journals in one order, in seconds since the sites opened."""
     entries = [(line.time, f"{line.machine} {line.text}") for line in [*seen.journal, *seen.alerts]]
+    entries += _memory_steps(seen)
     for action in seen.actions:
         entries += [(action.period.start, f"BEGIN {action.name}"), (action.period.end, f"END {action.name}")]
     for request in seen.requests:
