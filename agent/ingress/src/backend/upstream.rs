@@ -28,8 +28,9 @@ const WATCH_AFTER: Duration = Duration::from_millis(250);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a request in flight checks a lost or replaced pod that still responds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A terminating pod that still accepts connections after this time is not about to exit at its signal.
-const EXIT_TIME: Duration = Duration::from_secs(1);
+/// A terminating pod that still accepts connections after this time is not about to exit at its signal. Its node
+/// delays that signal by up to 2 s while it has unread requests.
+const EXIT_TIME: Duration = Duration::from_secs(3);
 /// A request pauses after this many new pods have refused it.
 const STARTING_PODS_MAX: usize = 8;
 /// A pod that has served nothing gets writes after this time, because its clients may send nothing else.
@@ -94,6 +95,8 @@ struct History<'a> {
     failure: Option<LocalReply>,
     /// Until when the servers may yet report the loss of a pod that has failed the request, or a new one may listen.
     news_due: Option<Instant>,
+    /// Until when a terminating pod may yet exit at its signal.
+    exit_due: Option<Instant>,
     must_not_wait: bool,
     has_waited: bool,
     turn: Option<Turn>,
@@ -179,9 +182,13 @@ impl<'a> Attempts<'a> {
 
             // A request that cannot be repeated would be lost with a pod that exits as soon as it is told to.
             let may_exit = backend.outage.as_ref().is_some_and(|outage| outage.is_replacing && outage.is_terminating);
-            if may_exit && self.repeat != Repeat::Always && history.hold.is_none() && self.admit(history, bytes) {
-                let _ = timeout(EXIT_TIME, latest.changed_from(&backend)).await;
-                continue;
+            if may_exit && self.repeat != Repeat::Always && self.admit(history, bytes) {
+                let now = Instant::now();
+                let exit_due = *history.exit_due.get_or_insert(now + EXIT_TIME.min(self.upstream.hold_timeout));
+                if now < exit_due {
+                    let _ = timeout_at(exit_due, latest.changed_from(&backend)).await;
+                    continue;
+                }
             }
             if !backend.is_lost(pod.address) {
                 if history.has_waited {

@@ -230,6 +230,26 @@ async fn requests_wait_for_a_replacement_unless_their_client_leaves() {
 }
 
 #[tokio::test]
+async fn a_write_avoids_a_terminating_pod_through_other_changes_of_its_service() {
+    let terminating = |lost: &[&Pod]| replacing(lost).map(|outage| Outage { is_terminating: true, ..outage });
+
+    on_each_path(async |site| {
+        let [old, new, unrelated] = [1, 2, 3].map(|number| Pod::start(number, site.protocol));
+        site.set(&[&old], terminating(&[]));
+        let write = site.send("POST", "once");
+        site.wait_for_waiting(1).await;
+
+        site.set(&[&old], terminating(&[&unrelated]));
+        expect(site.send("GET", ""), "pod 1").await;
+
+        site.set(&[&new], None);
+        expect(write, "pod 2").await;
+        assert_eq!(old.seen(), ["GET "]);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_service_that_expects_no_pod_gets_503() {
     on_each_path(async |site| {
         site.set(&[], None);
