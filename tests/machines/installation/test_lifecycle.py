@@ -256,7 +256,7 @@ def test_the_package_restarts_the_service_only_when_it_is_installed(bench, packa
 @pytest.mark.alone
 def test_the_package_has_manuals_and_completions_and_runs_the_demo(bench, package):
     machine = bench.boot("laptop", SystemdMachine)
-    machine.sh(f"dpkg -i {package}; umount {ROOT}")
+    machine.sh(f"dpkg -i {package}; umount --lazy {ROOT}")
     assert machine.sh("systemctl list-units --no-legend 'skiff*'").stdout == ""
     for page, text in [("skiff", "uninstall"), ("skiff-backup-restore", "--volumes-only")]:
         assert text in machine.run("man", "-C", "/dev/null", "-l", f"/usr/share/man/man1/{page}.1.gz").stdout
