@@ -111,7 +111,7 @@ def test_requests_wait_for_a_rollout_but_not_for_a_service_without_pods(bench):
         cluster.kubectl("rollout", "restart", "deployment/web")
         wait_for_another_pod(bodies)
     with no_failed_request(bench, address, "db"):
-        cluster.delete_member("db-0")
+        cluster.delete_statefulset_pod("db-0")
         cluster.wait_for_pods(1, "db")
 
     metrics = cluster.kubectl("get", "--raw", "/api/v1/nodes/s1/proxy/metrics").stdout

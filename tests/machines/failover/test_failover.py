@@ -177,7 +177,7 @@ def test_replacements_run_the_digest_of_their_original(cluster):
         assert wait_until("all run on a1 again", lambda: digests("a1")) == good
     assert not cluster.events("OriginalImageUnavailable")
 
-    cluster.delete_member("db-0")
+    cluster.delete_statefulset_pod("db-0")
     assert cluster.wait_for_pods(1, "db")["db-0"]["status"]["containerStatuses"][0]["imageID"] not in good
 
 

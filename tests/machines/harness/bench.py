@@ -566,8 +566,8 @@ class Cluster:
         cache = self.bench.dir / "kubectl-cache"
         return self.bench.run(KUBECTL, "--kubeconfig", self.kubeconfig, "--cache-dir", cache, *arguments, **options)
 
-    def delete_member(self, name):
-        """Deletes a StatefulSet's pod. kubectl 1.34 can wait forever for that, since the replacement has its name."""
+    def delete_statefulset_pod(self, name):
+        """kubectl 1.34 can wait forever for such a pod, because its replacement has the same name."""
         get = ("get", "pod", name, "--ignore-not-found", "--output=jsonpath={.metadata.uid}")
         uid = self.kubectl(*get).stdout
 

@@ -84,7 +84,7 @@ def test_components_are_disabled_and_enabled_on_a_running_cluster(bench):
     assert (
         "--disable" in wait_until("the claim has an event", lambda: cluster.events("ProvisioningFailed"))[0]["message"]
     )
-    cluster.delete_member("web-0")
+    cluster.delete_statefulset_pod("web-0")
     cluster.wait_for_pods(1)
     assert cluster.kubectl("exec", "web-0", "--", "cat", "/scratch/file").stdout == "kept\n"
 

@@ -18,7 +18,7 @@ def gather_on_one_machine(cluster, database):
 
         others = [machine.name for machine in cluster.machines if machine is not holder]
         cluster.kubectl("cordon", *others)
-        cluster.delete_member("db-0")
+        cluster.delete_statefulset_pod("db-0")
         database.pod()
         cluster.kubectl("uncordon", *others)
         return None

@@ -130,7 +130,7 @@ def test_snapshots_clones_and_expansion(cluster):
     cluster.kubectl("patch", "pvc", "clone", "-p", '{"spec":{"resources":{"requests":{"storage":"200Mi"}}}}')
     if wait_until("the volume grows or asks for a restart", has_grown) is not True:
         # Growing a mounted ext4 needs CAP_SYS_RESOURCE, which a sandbox may lack.
-        cluster.delete_member("clone-0")
+        cluster.delete_statefulset_pod("clone-0")
         wait_until("the volume grows", lambda: has_grown() is True)
         clone.pod()
     assert clone.sh("fallocate -l 150M /scratch/large; cat /scratch/file") == "second"

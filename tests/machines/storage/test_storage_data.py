@@ -182,7 +182,7 @@ def test_backups_read_snapshots_and_restore_into_the_class(bench, kind):
     assert listed(cluster, "db")[0]["lastBackup"]
 
     cluster.kubectl("cordon", "s1", "a1")
-    cluster.delete_member("db-0")
+    cluster.delete_statefulset_pod("db-0")
     running_on(cluster, "db", "a2")
     shell(cluster, "echo second >rows; rm table; touch fail")
     assert copies(cluster, backup("failed-hook"))["default/db"] == "whileInUse"

@@ -120,7 +120,7 @@ def test_a_ceph_with_a_new_type_of_key_serves_old_and_new_storage(idle_cluster):
     wait_until("the clients are updated", lambda: "aes256k" in cluster.ceph("ceph", "mon", "dump"))
 
     cluster.skiff("storage", "add", "a1", "--replace", "s3", timeout=300)
-    cluster.delete_member("main-0")
+    cluster.delete_statefulset_pod("main-0")
     assert wait_for_file(writer) == "kept"
     assert cluster.wait_for_health()["problems"] == []
 

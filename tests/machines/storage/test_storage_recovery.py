@@ -258,7 +258,7 @@ def test_damage_beyond_a_safe_repair_waits_for_permission(cluster):
         "the pod has the reason", lambda: "is damaged" in (text := writer.events("FailedMount")) and text
     )
     wait_for_problem(cluster, "default/root is damaged")
-    cluster.delete_member("root-0")
+    cluster.delete_statefulset_pod("root-0")
     cluster.kubectl("delete", "events", "--all")
     wait_until("the next pod fails too", lambda: "is damaged" in writer.events("FailedMount"))
     assert len(trashed(cluster, "root")) == 1

@@ -61,7 +61,7 @@ def log(cluster, database, vm):
     cluster.wait_for_health(timeout=TIMEOUT)
     if node_of(database) != NODE:
         cluster.kubectl("cordon", "s1", "s2", "s3")
-        cluster.delete_member("db-0")
+        cluster.delete_statefulset_pod("db-0")
         assert node_of(database) == NODE
         cluster.kubectl("uncordon", "s1", "s2", "s3")
     assert "ext4" in vm.sh("grep ^/dev/rbd /proc/mounts")

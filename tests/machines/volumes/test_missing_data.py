@@ -74,7 +74,7 @@ def test_a_server_waits_for_its_store_and_a_pod_for_its_volume(bench):
 
     assert "no volume" in fails(s1, "start-empty", "volume", volume.name, "--yes")
     volume.rename(bench.dir / "volume")
-    cluster.delete_member("db-0")
+    cluster.delete_statefulset_pod("db-0")
     wait_for_mount_failure(cluster, "db-0", f"skiff start-empty volume {volume.name}")
     wait_until("the status names it", lambda: volume.name in "".join(status(s1)["problems"]))
     (bench.dir / "volume").rename(volume)
