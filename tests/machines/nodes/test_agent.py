@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -91,6 +92,25 @@ def test_an_agent_behind_nat_runs_pods(cluster):
     cluster.kubectl("delete", "pod", "behind-nat")
     cluster.kubectl("delete", "node", "hidden")
     hidden.power_off()
+
+
+def test_a_command_outlasts_a_pause_of_the_network(cluster):
+    a1 = cluster["a1"]
+    cluster.apply(pod("shell", "a1"))
+    cluster.wait_for_pods(1, "shell")
+    outages = a1.log().count("no server is reachable")
+
+    script = "touch /tmp/started; until [ -e /tmp/go ]; do sleep 0.1; done; echo finished"
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(cluster.kubectl, "exec", "shell", "--", "sh", "-c", script)
+        wait_until("the command runs", lambda: cluster.kubectl("exec", "shell", "--", "test", "-e", "/tmp/started"))
+        with a1.partitioned():
+            wait_until("a1 misses the server", lambda: a1.log().count("no server is reachable") > outages)
+
+        wait_until("a1 takes calls again", lambda: cluster.kubectl("exec", "shell", "--", "touch", "/tmp/go"))
+        assert command.result().stdout == "finished\n"
+
+    cluster.kubectl("delete", "pod", "shell")
 
 
 def test_pods_deleted_during_a_power_cut_go_away(cluster):

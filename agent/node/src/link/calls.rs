@@ -52,6 +52,8 @@ impl Link {
         let mut servers = self.inner.servers.subscribe();
         let is_only_server = servers.borrow().len() == 1;
         let channel = if is_only_server { self.quiet_channel(addr, Weak::new()) } else { self.channel(addr) }?;
+        // It connects at its first use.
+        let patient_channel = self.channel_with(addr, grpc::SLOW_KEEPALIVE, Weak::new())?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
         self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
         self.inner.connection_changes.send_replace(());
@@ -65,7 +67,19 @@ impl Link {
                 _ = servers.wait_for(|servers| servers.len() > 1), if is_only_server => None,
             };
             let Some(call) = call else { return Ok(()) };
-            self.inner.calls.send((channel.clone(), call)).await?;
+            let response_channel = if outlasts_pauses(&call) { &patient_channel } else { &channel };
+            self.inner.calls.send((response_channel.clone(), call)).await?;
         }
+    }
+}
+
+/// Whether the stream of a call must survive a pause of the server or the network. The connection that brings the calls
+/// fails after 2 s, to notice a lost server, which would end a backup or a shell on a busy machine.
+fn outlasts_pauses(call: &pb::Call) -> bool {
+    use pb::call::Kind;
+    match call.kind {
+        Some(Kind::Logs(_) | Kind::Exec(_) | Kind::Attach(_) | Kind::PortForward(_) | Kind::Admin(_)) => true,
+        // A former leader's request must not reach a volume's driver late, and the kubelet API serves health checks.
+        Some(Kind::Driver(_) | Kind::Http(_)) | None => false,
     }
 }

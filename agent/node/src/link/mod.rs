@@ -286,10 +286,19 @@ impl Link {
     }
 
     fn observed_channel(&self, addr: &str, observer: Weak<round_trip::ObservedSocket>) -> anyhow::Result<Channel> {
+        let keepalive = grpc::FAST_KEEPALIVE + self.inner.round_trips.allowance(addr) / 2;
+        self.channel_with(addr, keepalive, observer)
+    }
+
+    fn channel_with(
+        &self,
+        addr: &str,
+        keepalive: Duration,
+        observer: Weak<round_trip::ObservedSocket>,
+    ) -> anyhow::Result<Channel> {
         anyhow::ensure!(!self.is_in_drill(), "this node is disconnected by a drill");
         let Inner { trust, own, gateway, servers, .. } = &*self.inner;
         let behind_gateway = gateway.target(addr, &servers.borrow());
-        let keepalive = grpc::FAST_KEEPALIVE + self.inner.round_trips.allowance(addr) / 2;
 
         let link = self.clone();
         let addr = addr.to_owned();
