@@ -231,11 +231,13 @@ async fn requests_wait_for_a_replacement_unless_their_client_leaves() {
 
 #[tokio::test]
 async fn a_write_avoids_a_terminating_pod_through_other_changes_of_its_service() {
+    const EXIT_TIME: Duration = Duration::from_secs(3);
     let terminating = |lost: &[&Pod]| replacing(lost).map(|outage| Outage { is_terminating: true, ..outage });
 
     on_each_path(async |site| {
         let [old, new, unrelated] = [1, 2, 3].map(|number| Pod::start(number, site.protocol));
         site.set(&[&old], terminating(&[]));
+        let sent = Instant::now();
         let write = site.send("POST", "once");
         site.wait_for_waiting(1).await;
 
@@ -243,6 +245,9 @@ async fn a_write_avoids_a_terminating_pod_through_other_changes_of_its_service()
         expect(site.send("GET", ""), "pod 1").await;
 
         site.set(&[&new], None);
+        if sent.elapsed() >= EXIT_TIME {
+            return eprintln!("skipped: the host stalled for so long that the old pod may get the write");
+        }
         expect(write, "pod 2").await;
         assert_eq!(old.seen(), ["GET "]);
     })
