@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import threading
+import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from database import query
@@ -15,10 +16,13 @@ UPLOAD_BYTES_MAX = 10 << 20
 
 def store(name: str, content: bytes) -> None:
     """Syncs the file and its folder. Otherwise a power cut could leave a committed order without its file."""
-    with open(UPLOADS / name, "wb") as file:
+    partial = UPLOADS / f".{uuid.uuid4()}"
+    with open(partial, "wb") as file:
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
+
+    partial.replace(UPLOADS / name)
 
     folder = os.open(UPLOADS, os.O_RDONLY)
     try:
