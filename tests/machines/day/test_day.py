@@ -27,6 +27,7 @@ def check_day(day: Day, happenings: Iterable[Event], folder: Path) -> None:
         pytest.fail("\n".join([*report.faults(verdict), f"See {timeline}"]), pytrace=False)
 
 
+@pytest.mark.alone
 @pytest.mark.timeout(1200)
 def test_a_short_day(bench: Bench, tmp_path: Path) -> None:
     check_day(Day(bench, seed=0), schedule.short_day(), tmp_path)
