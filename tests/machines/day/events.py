@@ -189,7 +189,7 @@ UNDO_MIGRATION = Event(
     _undo_migration,
     frozenset({"shop/db", "shop/web", "shop/worker", "shop/worker/crashes", "shop/db/recovery"}),
     # The worker and the nightly job read the dropped column.
-    faults=frozenset({"WorkloadDown shop", "JobFailing shop"}),
+    faults=frozenset({"WorkloadDown shop/worker", "JobFailing shop/nightly"}),
 )
 RECOVER_ROWS = Event("recovery of deleted rows", _recover_deleted_rows, MIGRATE_SHOP.restarts)
 RECONFIGURE_BLOG = Event("deploy of the blog", _reconfigure_blog, frozenset({"blog/wordpress"}))

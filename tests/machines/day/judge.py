@@ -58,7 +58,8 @@ def _may_restart(seen: Observations, subject: str, period: Period) -> bool:
 
 def _is_real(seen: Observations, problem: Problem, period: Period) -> bool:
     actions = _actions_in(seen, Period(period.start - AFTERMATH_SECONDS, period.end))
-    return any({problem.owner, f"{problem.kind} {problem.owner}"} & action.faults for action in actions)
+    names = {problem.owner, f"{problem.kind} {problem.owner}", f"{problem.kind} {problem.owner}/{problem.name}"}
+    return any(names & action.faults for action in actions)
 
 
 def _when(seen: Observations, period: Period) -> str:

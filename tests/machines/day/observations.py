@@ -46,7 +46,7 @@ class Action:
     # Kinds of problems that `status` may list.
     problems: frozenset[str] = frozenset()
     # What is really wrong, and may be listed and sent as an alert until a few minutes later: every problem of a
-    # namespace or a machine, or one kind of them, as in "DiskFull s1".
+    # namespace or a machine, one kind of them, as in "DiskFull s1", or that of one object: "JobFailing shop/nightly".
     faults: frozenset[str] = frozenset()
     error: str | None = None
 
@@ -70,6 +70,7 @@ class Problem:
     summary: str
     # The namespace of its subject, or else the subject's name.
     owner: str = ""
+    name: str = ""
 
 
 @dataclass(frozen=True)

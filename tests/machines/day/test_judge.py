@@ -15,6 +15,7 @@ CALM = Period(61, 62)
 SERVER_DOWN = Problem("ServerDown", "warning", "server s1 is down")
 DISK_FULL = Problem("DiskFull", "warning", "the disk of s1 is full", "s1")
 HOG_DOWN = Problem("WorkloadDown", "critical", "the hog is down", "hog")
+WORKER_DOWN = Problem("WorkloadDown", "critical", "the worker is down", "shop", "worker")
 
 Plant = Callable[[Observations], object]
 
@@ -37,7 +38,7 @@ def good_day() -> Observations:
     samples.insert(5, replace(sample(44), problems=(SERVER_DOWN,)))
     samples.insert(6, replace(sample(45), containers=None, problems=None))
     samples[3] = replace(samples[3], problems=(Problem("WorkloadDegraded", "notice", "a pod is starting"),))
-    samples[-3] = replace(samples[-3], problems=(DISK_FULL, HOG_DOWN))
+    samples[-3] = replace(samples[-3], problems=(DISK_FULL, HOG_DOWN, WORKER_DOWN))
 
     return Observations(
         period=Period(0, 100),
@@ -47,7 +48,7 @@ def good_day() -> Observations:
         actions=[
             Action(DEPLOY, "deploy", frozenset({"notes/web"})),
             Action(RESTART, "restart", frozenset({"s1/server"}), frozenset({"ServerDown"})),
-            Action(Period(71, 75), "hog", faults=frozenset({"hog", "DiskFull s1"})),
+            Action(Period(71, 75), "hog", faults=frozenset({"hog", "DiskFull s1", "WorkloadDown shop/worker"})),
         ],
         alerts=[Line(85, "s1", "resolved", (DISK_FULL, HOG_DOWN))],
         samples=samples,
@@ -120,6 +121,11 @@ FAULTS: list[tuple[str, str, Plant]] = [
         "status",
         "listed DiskFull",
         in_samples(100, lambda one: replace(one, problems=(replace(DISK_FULL, owner="s2"),))),
+    ),
+    (
+        "status",
+        "listed WorkloadDown",
+        in_samples(100, lambda one: replace(one, problems=(replace(WORKER_DOWN, name="web"),))),
     ),
     ("status", "listed ServerDown", in_samples(100, lambda one: replace(one, problems=(SERVER_DOWN,)))),
     (

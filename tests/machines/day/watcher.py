@@ -57,8 +57,9 @@ def _runs(pods: list[Any]) -> dict[str, frozenset[str]]:
 
 def _parse_problems(problems: list[Any]) -> tuple[Problem, ...]:
     def parse(one: Any) -> Problem:
-        owner = one["subject"].get("namespace") or one["subject"]["name"]
-        return Problem(one["kind"], one["severity"], f"{one['summary']}: {one['evidence']}", owner)
+        name = one["subject"]["name"]
+        owner = one["subject"].get("namespace") or name
+        return Problem(one["kind"], one["severity"], f"{one['summary']}: {one['evidence']}", owner, name)
 
     return tuple(map(parse, problems))
 
