@@ -37,8 +37,9 @@ AFTERMATH_SECONDS = 480
 _DATABASE_FAULTS = re.compile(
     "|".join(
         (
-            # PostgreSQL rejects the health checks that come before it is ready.
-            r"PANIC:|FATAL:(?!  the database system is starting up)|terminated by signal|not properly shut down",
+            # PostgreSQL rejects the health checks that come before it is ready, or while it recovers.
+            r"FATAL:(?!  the database system is (starting up|not yet accepting connections))",
+            r"PANIC:|terminated by signal|not properly shut down",
             # MariaDB.
             r"\[ERROR\]|crash recovery|Aborted connection",
             # Redis.

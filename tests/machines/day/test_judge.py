@@ -15,6 +15,7 @@ CALM = Period(61, 62)
 SERVER_DOWN = Problem("ServerDown", "warning", "server s1 is down")
 DISK_FULL = Problem("DiskFull", "warning", "the disk of s1 is full", "s1")
 HOG_DOWN = Problem("WorkloadDown", "critical", "the hog is down", "hog")
+EARLY_CHECKS = [f"FATAL:  the database system is {state}" for state in ("starting up", "not yet accepting connections")]
 WORKER_DOWN = Problem("WorkloadDown", "critical", "the worker is down", "shop", "worker")
 
 Plant = Callable[[Observations], object]
@@ -55,7 +56,7 @@ def good_day() -> Observations:
         rests=[Rest(Period(time, time + 8), processes(time), processes(time + 8)) for time in (51, 91)],
         acknowledged={"rows": {"a"}},
         stored={"rows": {"a", "not acknowledged"}},
-        database_logs={"notes/db": ["FATAL:  the database system is starting up", "LOG:  checkpoint complete"]},
+        database_logs={"notes/db": [*EARLY_CHECKS, "LOG:  checkpoint complete"]},
         journal=[Line(-1, "s1", "starting")] * 1000 + [Line(25, "s1", "deployed")],
     )
 
