@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import threading
-import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from database import query
@@ -16,7 +15,7 @@ UPLOAD_BYTES_MAX = 10 << 20
 
 def store(name: str, content: bytes) -> None:
     """Syncs the file and its folder. Otherwise a power cut could leave a committed order without its file."""
-    partial = UPLOADS / f".{uuid.uuid4()}"
+    partial = UPLOADS / f".{os.urandom(16).hex()}"
     with open(partial, "wb") as file:
         file.write(content)
         file.flush()
