@@ -253,8 +253,12 @@ impl Points {
 
     /// A copy that filled the disk would have the restore points deleted, including its own source.
     fn ensure_space_for_copy(&self, bytes: u64) -> Result<()> {
-        let missing = bytes.saturating_sub(self.space.spare_bytes()?);
-        ensure!(missing == 0, "its disk is too full for the earlier data; free {} MiB", missing.div_ceil(1 << 20));
+        ensure!(
+            bytes <= self.space.spare_bytes()?,
+            "its disk is too full for the earlier data, which needs {} MiB besides the share of the disk that a node \
+             keeps free; delete other data there, and try again",
+            bytes.div_ceil(1 << 20)
+        );
         Ok(())
     }
 
