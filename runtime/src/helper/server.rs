@@ -518,15 +518,7 @@ impl Server {
                 self.pause = None;
             }
             if self.execs.contains_key(&pid) {
-                // Its last messages may still be in the channel.
-                for _ in 0..4 {
-                    self.exec_setup(pid);
-                }
-                if let Some(exec) = self.execs.remove(&pid)
-                    && !exec.replied
-                {
-                    self.reply(exec.connection, Reply::Exited { code }, Vec::new());
-                }
+                self.finish_exec(pid, code);
                 continue;
             }
             if let Some(index) = self
@@ -542,6 +534,23 @@ impl Server {
         if has_changed {
             self.publish();
         }
+    }
+
+    /// Replies to the client of an exec whose supervisor has exited.
+    fn finish_exec(&mut self, pid: i32, code: i32) {
+        // Its last messages may still be in the channel.
+        for _ in 0..4 {
+            self.exec_setup(pid);
+        }
+
+        let Some(exec) = self.execs.remove(&pid).filter(|exec| !exec.replied) else { return };
+        // When a container exits, its supervisors may die before their children, which then still hold the channel. The
+        // client would take an exit code for the start, and wait for another one forever.
+        let reply = match exec.channel {
+            Some(_) => Reply::Failed("the process was killed before its program started".into()),
+            None => Reply::Exited { code },
+        };
+        self.reply(exec.connection, reply, Vec::new());
     }
 
     /// Reads an exited child's remaining messages, then closes the channel even if another process still holds it.

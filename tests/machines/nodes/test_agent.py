@@ -9,7 +9,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, SUBNET, Cluster, http_get, network_of, service, wait_until, web_pod, workload
+from harness.bench import (
+    BINARY,
+    GATEWAY,
+    IMAGE,
+    SUBNET,
+    Cluster,
+    http_get,
+    network_of,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 
 
 @pytest.fixture(scope="module")
@@ -111,6 +123,28 @@ def test_a_command_outlasts_a_pause_of_the_network(cluster):
         assert command.result().stdout == "finished\n"
 
     cluster.kubectl("delete", "pod", "shell")
+
+
+def test_a_hook_ends_with_a_container_that_exits_as_it_starts(cluster):
+    """The delays spread the exits over the steps of starting the hook's process."""
+
+    def brief(number):
+        container = {
+            "name": "main",
+            "image": IMAGE,
+            "command": ["sh", "-c", f"sleep {number * 0.002}; exit 1"],
+            "lifecycle": {"postStart": {"exec": {"command": ["sleep", "1000"]}}},
+        }
+        metadata = {"name": f"brief-{number}", "labels": {"app": "brief"}}
+        spec = {"containers": [container], "restartPolicy": "Never", "nodeName": "a1"}
+        return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+    def phases():
+        return [one["status"]["phase"] for one in cluster.pods("brief").values()]
+
+    cluster.apply(*map(brief, range(30)))
+    wait_until("all pods have failed", lambda: phases() == ["Failed"] * 30, timeout=120, pause=0.5)
+    cluster.kubectl("delete", "pods", "-l", "app=brief")
 
 
 def test_pods_deleted_during_a_power_cut_go_away(cluster):
