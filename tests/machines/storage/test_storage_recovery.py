@@ -195,9 +195,11 @@ def test_an_osd_with_damaged_metadata_is_named_and_rebuilt(cluster):
 def test_ceph_defers_no_write_of_a_volume(cluster):
     """The replay of one after a power cut can overwrite the OSD's database."""
     writer = writer_with_file(cluster, "direct")
+    # A replaced OSD's number is gone.
+    osd = cluster.ceph("ceph", "osd", "ls").split()[0]
 
     def deferred():
-        counters = json.loads(cluster.ceph("ceph", "tell", "osd.0", "perf", "dump", "bluestore"))
+        counters = json.loads(cluster.ceph("ceph", "tell", f"osd.{osd}", "perf", "dump", "bluestore"))
         return counters["bluestore"]["issued_deferred_writes"]
 
     def defers_none():

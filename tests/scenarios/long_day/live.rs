@@ -79,7 +79,10 @@ fn follow(k: &Kubectl) -> anyhow::Result<()> {
     }
 
     for name in ["talks-1", "talks-2"] {
-        k.run(&format!("exec {name} -- touch /tmp/go"))?;
+        // The file ends the container, which may kill `touch` before it has exited.
+        if let Err(error) = k.run(&format!("exec {name} -- touch /tmp/go")) {
+            ensure!(format!("{error:#}").contains("exit code 137"), error);
+        }
         await_line(&out, &format!("[pod/{name}/{name}] end"))?;
     }
 
