@@ -17,8 +17,8 @@ const VETH_INFO_PEER: u16 = 1;
 const IFINFO_LENGTH: usize = 16;
 const UP: u32 = libc::IFF_UP as u32;
 const OPERATIONAL: &[u8] = &[libc::IF_OPER_UP as u8];
-const CARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
-const CARRIER_TIMEOUT: Duration = Duration::from_millis(200);
+const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const WORKER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A link-layer address.
 pub type Mac = [u8; 6];
@@ -138,14 +138,13 @@ impl Rt {
 
     /// Waits until a device that has just got its carrier can send. Until a kernel worker has handled that event, the
     /// veth end that came up first drops every packet. Recent kernels handle it as part of the first query.
-    ///
-    /// A timeout is not an error, because the device starts to work by itself.
     pub fn wait_for_carrier(&mut self, name: &str) -> Result<()> {
-        let deadline = Instant::now() + CARRIER_TIMEOUT;
-        while !self.is_operational(name)? && Instant::now() < deadline {
-            std::thread::sleep(CARRIER_POLL_INTERVAL);
-        }
-        Ok(())
+        wait_for_worker(|| self.is_operational(name))
+    }
+
+    /// Waits until a new address receives packets. For IPv6, a kernel worker adds its local route.
+    pub fn wait_for_address(&mut self, ip: IpAddr) -> Result<()> {
+        wait_for_worker(|| Ok(self.table_towards(ip)? == Some(libc::RT_TABLE_LOCAL.into())))
     }
 
     fn is_operational(&mut self, name: &str) -> Result<bool> {
@@ -416,6 +415,15 @@ fn ignore_not_found(result: Result<()>) -> Result<()> {
         Err(error) if error.is_not_found() => Ok(()),
         other => other,
     }
+}
+
+/// Waits until a kernel worker has finished a change. A timeout is not an error, because it still does so by itself.
+fn wait_for_worker(mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + WORKER_TIMEOUT;
+    while !is_done()? && Instant::now() < deadline {
+        std::thread::sleep(WORKER_POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 fn header_for(index: u32) -> [u8; IFINFO_LENGTH] {

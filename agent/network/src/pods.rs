@@ -161,6 +161,9 @@ fn configure_inside(spec: &VethSpec<'_>) -> Result<()> {
     for &ip in spec.ips {
         rt.add_address(Address::host(index, ip, libc::RT_SCOPE_UNIVERSE))?;
         add_default_route(&mut rt, index, ip)?;
+        if ip.is_ipv6() {
+            rt.wait_for_address(ip)?;
+        }
     }
 
     spec.options.egress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))

@@ -1,6 +1,6 @@
 //! Dual-stack tests: rules for one IP family cannot be bypassed through the other.
 
-use crate::nodes::{of_families, pod, request, serve, two_nodes};
+use crate::nodes::{of_families, pod, request, serve, two_nodes, until};
 use crate::policies::{allowed, group, policies, tcp};
 use crate::{SERVICE6, service};
 use skiff_netlink::netns;
@@ -19,6 +19,7 @@ async fn policies_apply_in_each_family() {
     let c = pod(&node2, "pod-c", vec![]).await;
     let [a_ips, c_ips] = [&node1, &node2].map(|node| node.network.pods().remove(0).ips);
     [&a, &c].iter().for_each(|pod| serve(&pod.namespace, 80, ""));
+    until("the pods reach each other without a policy", || a_ips.iter().all(|ip| tcp(&c.namespace, (*ip, 80))));
 
     let check = async |line: (Peers, Ports), members: &[&str], inbound: &str, outbound: &str| {
         let both = allowed(std::slice::from_ref(&line));

@@ -169,19 +169,22 @@ async fn announces_moved_address_to_neighbours() {
 #[ignore = "needs root"]
 async fn first_packet_reaches_a_new_pod() {
     let [node1, _node2] = two_nodes("first", Overlay::Auto).await;
-    let sender = netns::inside_file(&node1.namespace, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+    let sender = netns::inside_file(&node1.namespace, || UdpSocket::bind("[::]:0").unwrap()).unwrap();
 
     for number in 0..100 {
         let uid = format!("pod-{number}");
         let namespace = netns::create().unwrap();
-        let receiver = netns::inside_file(&namespace, || UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
+        let receiver = netns::inside_file(&namespace, || UdpSocket::bind("[::]:80").unwrap()).unwrap();
         receiver.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
 
         node1.network.set_policies(open(&[&uid])).await.unwrap();
         let ips = node1.network.attach(&uid, &path_of(&namespace), PodNetworkOptions::default()).await.unwrap();
+        assert_eq!(ips.len(), 2);
 
-        sender.send_to(b"x", (ips[0], 80)).unwrap();
-        assert_eq!(receiver.recv(&mut [0; 8]).ok(), Some(1), "{uid}");
+        for ip in ips.into_iter().rev() {
+            sender.send_to(b"x", (ip, 80)).unwrap();
+            assert_eq!(receiver.recv(&mut [0; 8]).ok(), Some(1), "{uid} at {ip}");
+        }
         node1.network.detach(&uid).await.unwrap();
     }
 }
