@@ -131,6 +131,13 @@ def _lock_a_table(day: Day) -> None:
     day.notes.query("begin; lock table reports; select pg_sleep(8); commit")
 
 
+def _replace_notes_pods(day: Day) -> None:
+    with day.crowd.paused():
+        day.notes.compose("stop")
+        day.notes.compose("start")
+        _wait_until_settled(day, day.notes)
+
+
 def _rest(day: Day) -> None:
     with day.crowd.paused(), day.watcher.paused(), day.crowd.newcomers("idle tab", read_notes, 36, per_second=20):
         # These are the test's own connections to the API, which would count as growth.
@@ -196,4 +203,7 @@ RECONFIGURE_BLOG = Event("deploy of the blog", _reconfigure_blog, frozenset({"bl
 BACK_UP = Event("backup", _back_up)
 READ_NIGHTLY_REPORTS = Event("nightly jobs", _read_nightly_reports)
 LOCK_A_TABLE = Event("slow health check", _lock_a_table)
+REPLACE_NOTES_PODS = Event(
+    "stop and start of notes", _replace_notes_pods, DEPLOY_NOTES.restarts | {"notes/db", "notes/redis"}
+)
 REST = Event("rest", _rest)

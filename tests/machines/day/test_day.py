@@ -48,17 +48,18 @@ def test_the_previous_release_upgrades_and_rolls_back_among_visitors(bench: Benc
     """The proxy of 0.5.0 fails requests on an ordinary day, so those count only while this release runs everywhere."""
     previous = shutil.copy(require_variable("SKIFF_RELEASE_0_5"), bench.dir / "previous")
     pause = events.business_as_usual(10)
-    upgraded = [events.DEPLOY_NOTES, events.BACK_UP]
-    happenings = [pause, events.upgrade("upgrade", BINARY), pause, *upgraded]
-    happenings += [events.upgrade("rollback", previous), pause, events.MIGRATE_SHOP, events.BACK_UP]
+    # As docs/tasks/upgrade.md says, a database with a slow health check needs a new pod.
+    upgrade = [pause, events.upgrade("upgrade", BINARY), events.REPLACE_NOTES_PODS, pause]
+    upgraded = [events.LOCK_A_TABLE, events.DEPLOY_NOTES, events.BACK_UP]
+    rollback = [events.upgrade("rollback", previous), pause, events.LOCK_A_TABLE, events.MIGRATE_SHOP, events.BACK_UP]
 
-    seen = Day(bench, SEED, binary=previous).live(happenings)
+    seen = Day(bench, SEED, binary=previous).live([*upgrade, *upgraded, *rollback])
     print("", *judge.requests(seen), sep="\n")
 
     checks = (judge.events, judge.writes, judge.restarts, judge.database_logs)
     assert [fault for check in checks for fault in check(seen)] == []
 
-    start = seen.actions[2].period.end
-    end = seen.actions[2 + len(upgraded)].period.end
+    start = seen.actions[len(upgrade) - 1].period.end
+    end = seen.actions[len(upgrade) + len(upgraded) - 1].period.end
     meanwhile = [request for request in seen.requests if start <= request.period.start and request.period.end <= end]
     assert meanwhile and [request for request in meanwhile if request.error] == []
