@@ -134,7 +134,7 @@ def _lock_a_table(day: Day) -> None:
 def _replace_notes_pods(day: Day) -> None:
     with day.crowd.paused():
         day.notes.compose("stop")
-        day.notes.compose("start")
+        day.notes.compose("start", "--wait")
         _wait_until_settled(day, day.notes)
 
 
