@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 /// Allowed traffic gets a response within a few milliseconds; dropped traffic gets none.
@@ -21,9 +22,14 @@ pub fn tcp(from: &File, to: (IpAddr, u16)) -> bool {
     netns::inside_file(from, || TcpStream::connect_timeout(&SocketAddr::from(to), DROP_TIMEOUT).is_ok()).unwrap()
 }
 
+/// Each call has a source port of its own. The kernel may choose a port twice, and the datagram would then pass as part
+/// of a flow that earlier rules allowed.
 fn udp(from: &File, to: (IpAddr, u16)) -> bool {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
+    let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+
     netns::inside_file(from, || {
-        let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+        let socket = UdpSocket::bind(("0.0.0.0", port)).unwrap();
         socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
         // A stall can use up the first timeout before the echo thread runs.
         socket.send_to(b"x", to).is_ok() && (0..2).any(|_| socket.recv_from(&mut [0; 8]).is_ok())
