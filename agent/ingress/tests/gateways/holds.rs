@@ -235,21 +235,26 @@ async fn a_write_avoids_a_terminating_pod_through_other_changes_of_its_service()
     let terminating = |lost: &[&Pod]| replacing(lost).map(|outage| Outage { is_terminating: true, ..outage });
 
     on_each_path(async |site| {
-        let [old, new, unrelated] = [1, 2, 3].map(|number| Pod::start(number, site.protocol));
-        site.set(&[&old], terminating(&[]));
-        let sent = Instant::now();
-        let write = site.send("POST", "once");
-        site.wait_for_waiting(1).await;
+        loop {
+            let [old, new, unrelated] = [1, 2, 3].map(|number| Pod::start(number, site.protocol));
+            site.set(&[&old], terminating(&[]));
+            let sent = Instant::now();
+            let write = site.send("POST", "once");
+            site.wait_for_waiting(1).await;
 
-        site.set(&[&old], terminating(&[&unrelated]));
-        expect(site.send("GET", ""), "pod 1").await;
+            site.set(&[&old], terminating(&[&unrelated]));
+            expect(site.send("GET", ""), "pod 1").await;
 
-        site.set(&[&new], None);
-        if sent.elapsed() >= EXIT_TIME {
-            return eprintln!("skipped: the host stalled for so long that the old pod may get the write");
+            site.set(&[&new], None);
+            if sent.elapsed() < EXIT_TIME {
+                expect(write, "pod 2").await;
+                assert_eq!(old.seen(), ["GET "]);
+                break;
+            }
+
+            // The host stalled for so long that either pod may get the write, so the test starts again.
+            expect(write, "pod ").await;
         }
-        expect(write, "pod 2").await;
-        assert_eq!(old.seen(), ["GET "]);
     })
     .await;
 }
