@@ -2,10 +2,12 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -76,6 +78,17 @@ def test_a_bad_server_address_fails_at_once(cluster):
         assert done.returncode == 1 and expected in done.stderr and address in done.stderr, done.stderr
     done = cluster["a1"].skiff("server", "--join", s1.address, "--data-dir=/var/lib/new", check=False)
     assert "--join needs --token" in done.stderr
+
+
+def test_the_code_of_a_server_and_its_agent_is_locked_in_memory(cluster):
+    """A pod that fills the machine's memory would otherwise evict it, and the process would miss its heartbeats."""
+
+    def is_locked(pid):
+        return re.search(r"^VmLck:\s+[1-9]", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+
+    for role in ("server", "agent"):
+        [pid] = [pid for pid, words in cluster["s1"].processes().items() if words[1:2] == [role]]
+        wait_until(f"the {role} has locked its code", lambda pid=pid: is_locked(pid))
 
 
 def test_a_server_restarts_its_agent_after_its_binary_was_replaced(cluster):

@@ -11,6 +11,9 @@ pub fn run(args: ServerArgs, matches: &clap::ArgMatches) -> anyhow::Result<()> {
     skiff_daemon::log::init();
     restore_cgroup_limits();
     raise_priority();
+    if let Err(error) = skiff_daemon::memory::keep_code_resident() {
+        tracing::debug!("a shortage of memory may slow down the server: {error}");
+    }
 
     let data = wait_for_data(args.data())?;
     let options = args.options(matches.subcommand_matches("server").unwrap_or(matches))?;
