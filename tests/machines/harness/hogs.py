@@ -3,7 +3,11 @@
 _MEGABYTE = 's = "x"; while (length(s) < 1000000) s = s s'
 
 BUSY_THREADS = "for i in $(seq 16); do while :; do :; done & done; wait"
-WRITE_FLOOD = "while :; do dd if=/dev/zero of=/data/file bs=1M count=64 conv=fsync,notrunc 2>/dev/null; done"
+# A fast disk is idle while a writer fills the page cache, so three more writers bypass the cache.
+WRITE_FLOOD = (
+    "write() { while :; do dd if=/dev/zero bs=1M count=64 conv=fsync,notrunc $@ 2>/dev/null; done; }; "
+    "for i in 1 2 3; do write of=/data/$i oflag=direct & done; write of=/data/file"
+)
 LOG_FLOOD = "yes a line of the log"
 
 
