@@ -83,12 +83,12 @@ def test_a_bad_server_address_fails_at_once(cluster):
 def test_the_code_of_a_server_and_its_agent_is_locked_in_memory(cluster):
     """A pod that fills the machine's memory would otherwise evict it, and the process would miss its heartbeats."""
 
-    def is_locked(pid):
-        return re.search(r"^VmLck:\s+[1-9]", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+    def has_locked(role):
+        pids = [pid for pid, words in cluster["s1"].processes().items() if words[1:2] == [role]]
+        return any(re.search(r"VmLck:\s+[1-9]", Path(f"/proc/{pid}/status").read_text()) for pid in pids)
 
-    for role in ("server", "agent"):
-        [pid] = [pid for pid, words in cluster["s1"].processes().items() if words[1:2] == [role]]
-        wait_until(f"the {role} has locked its code", lambda pid=pid: is_locked(pid))
+    wait_until("the server has locked its code", lambda: has_locked("server"))
+    wait_until("the agent has locked its code", lambda: has_locked("agent"))
 
 
 def test_a_server_restarts_its_agent_after_its_binary_was_replaced(cluster):
