@@ -13,7 +13,7 @@ pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
     skiff_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
 }
 
-pub fn save(dir: &Path, host_ports: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
+pub fn save(dir: &Path, host_ports: &BTreeMap<String, Vec<HostPort>>) -> Result<()> {
     let file = dir.join(FILE);
     let temp_path = file.with_extension("json.new");
     let write = || {

@@ -1,5 +1,6 @@
 //! The node's network manager (`Network`): attaches pods, routes to other nodes and programs Service rules. State and
-//! netlink sockets share one lock, and each change runs in a blocking task.
+//! netlink sockets share one lock, and each change runs in a blocking task. No file is written under that lock
+//! while the node runs, because a stalled disk would hold up the Service rules.
 
 use crate::announce::Announcer;
 use crate::config::{Config, HostPort, Overlay, Peer, PodNetworkOptions};
@@ -37,6 +38,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 pub struct Network {
     pub(crate) inner: Arc<Mutex<Inner>>,
+    /// Held while the host ports are read and stored, so that the newest are stored last.
+    host_ports_file: Arc<Mutex<()>>,
 }
 
 /// An attached pod.
@@ -67,6 +70,8 @@ pub(crate) struct Inner {
     has_lost_endpoints: bool,
     /// The tables may have changed since the repair loop saved them.
     pub is_unsaved: bool,
+    /// The host ports have changed since they were stored.
+    has_unsaved_host_ports: bool,
 }
 
 impl Network {
@@ -76,7 +81,7 @@ impl Network {
     /// # Errors
     /// No device has the node's address, ranges overlap each other or the node's link, or the kernel rejects a change.
     pub fn start(config: Config) -> Result<Network> {
-        Ok(Network { inner: Arc::new(Mutex::new(Inner::start(config)?)) })
+        Ok(Network { inner: Arc::new(Mutex::new(Inner::start(config)?)), host_ports_file: Arc::default() })
     }
 
     /// Sets up a pod's addresses, veth pair, routes and host ports. Idempotent for the same pod and namespace. No
@@ -84,7 +89,7 @@ impl Network {
     pub async fn attach(&self, uid: &str, netns: &Path, options: PodNetworkOptions) -> Result<Vec<IpAddr>> {
         let uid = uid.to_owned();
         let netns = netns.to_owned();
-        self.with(move |inner| inner.attach(&uid, &netns, options)).await
+        self.change_pods(move |inner| inner.attach(&uid, &netns, options)).await
     }
 
     /// Releases a pod's addresses and veth pair. Idempotent.
@@ -105,7 +110,34 @@ impl Network {
             tokio::task::spawn_blocking(delete).await??;
         }
 
-        self.with(move |inner| inner.detach(&uid)).await
+        self.change_pods(move |inner| inner.detach(&uid)).await
+    }
+
+    /// Makes a change, and then stores the host ports if it has affected them.
+    async fn change_pods<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Inner) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let change = move |inner: &mut Inner| Ok((change(inner), std::mem::take(&mut inner.has_unsaved_host_ports)));
+        let (changed, has_new_ports) = self.with(change).await?;
+
+        if has_new_ports {
+            let network = self.clone();
+            tokio::task::spawn_blocking(move || network.save_host_ports()).await??;
+        }
+        changed
+    }
+
+    fn save_host_ports(&self) -> Result<()> {
+        let _writing = self.host_ports_file.lock();
+
+        let inner = self.inner.lock();
+        let dir = inner.config.state_dir.clone();
+        let with_ports = inner.desired.pods.iter().filter(|(_, pod)| !pod.host_ports.is_empty());
+        let by_pod = with_ports.map(|(uid, pod)| (uid.clone(), pod.host_ports.clone())).collect();
+        drop(inner);
+
+        host_ports::save(&dir, &by_pod)
     }
 
     /// The pods that are attached, by uid.
@@ -356,6 +388,7 @@ impl Inner {
             members: MemberFilter::open(&config)?,
             has_lost_endpoints: false,
             is_unsaved: false,
+            has_unsaved_host_ports: false,
             config,
         };
 
@@ -584,8 +617,7 @@ impl Inner {
     }
 
     fn sync_host_ports(&mut self) -> Result<()> {
-        let host_ports = self.desired.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
-        host_ports::save(&self.config.state_dir, &host_ports.filter(|(_, ports)| !ports.is_empty()).collect())?;
+        self.has_unsaved_host_ports = true;
         self.sync_loopback()?;
         if self.awaits_services() { Ok(()) } else { self.reprogram().map(drop) }
     }

@@ -91,7 +91,6 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
         is_unsaved.then(|| {
             let mut copies = Copies::default();
             let dir = &inner.config.state_dir;
-            std::fs::create_dir_all(dir)?;
             inner.stacks.iter_mut().try_for_each(|stack| stack.copy(dir, &mut copies)).map(|()| copies)
         })
     };

@@ -34,7 +34,7 @@ impl Copies {
     pub fn write(self) -> Result<()> {
         self.0.into_iter().try_for_each(|(file, contents)| {
             let written = match contents {
-                Some(bytes) => AtomicFile::new(&file, Durability::Unsynced).write(&bytes),
+                Some(bytes) => write_copy(&file, &bytes),
                 None => std::fs::remove_file(&file),
             };
             let written =
@@ -42,6 +42,11 @@ impl Copies {
             written.with_context(|| format!("update {}", file.display()))
         })
     }
+}
+
+fn write_copy(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    file.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    AtomicFile::new(file, Durability::Unsynced).write(bytes)
 }
 
 /// Loads the saved tables, if the Service table is missing. The policy table alone may be missing because no pod is

@@ -42,6 +42,8 @@ pub struct Agent {
     pub tunnels: watch::Sender<Option<Option<TunnelReport>>>,
     /// The newest revision that the kernel's rules reflect.
     pub applied_revision: watch::Sender<Option<u64>>,
+    /// The revision at which the NetworkPolicy rules last changed.
+    pub policy_revision: watch::Sender<Option<u64>>,
     /// The load balancer addresses that this node holds.
     pub announced_ips: watch::Sender<BTreeSet<IpAddr>>,
     /// What the host's firewall does to published ports and to the Ingress ports.
@@ -89,6 +91,7 @@ impl Agent {
             routed_peers: watch::Sender::default(),
             tunnels: watch::Sender::default(),
             applied_revision: watch::Sender::default(),
+            policy_revision: watch::Sender::default(),
             announced_ips: watch::Sender::default(),
             firewall: watch::Sender::default(),
             dead_nodes: watch::Sender::default(),

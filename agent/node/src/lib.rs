@@ -17,6 +17,8 @@
 //!   the same CA as the original, and would stop every pod that it does not know.
 //! - A node acknowledges a revision only after the data plane has applied it, because the servers take that as proof
 //!   that the node sends no more requests to a removed endpoint.
+//! - Heartbeats, Service rules and the data plane's state do not wait for the disk. Otherwise a node with a busy disk
+//!   would count as lost, and go on sending requests to pods that are gone.
 //! - A connection that a node opens for a tenant passes one destination filter, with that namespace's rights. The
 //!   kernel sees the node as the source, so NetworkPolicies would not apply. See
 //!   `docs/decisions/0050-work-for-tenants.md`.

@@ -4,7 +4,7 @@ use crate::context::Agent;
 use crate::link::Link;
 use crate::metrics;
 use crate::network::derived::DerivedNetworkState;
-use crate::network::{dead_nodes, policy_revision, tunnels};
+use crate::network::{dead_nodes, tunnels};
 use crate::tables::Tables;
 use anyhow::Context as _;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -147,11 +147,7 @@ impl AppliedState<'_> {
         tracing::debug!("applying NetworkPolicy rules: pods or policies have changed");
         self.agent.network.set_policies(policies.clone()).await?;
         self.policies = Some(policies.clone());
-
-        // A full disk must not hold up the revision.
-        if let Err(error) = policy_revision::save(self.agent.link.dir(), revision) {
-            tracing::warn!("{error:#}");
-        }
+        self.agent.policy_revision.send_replace(Some(revision));
         Ok(())
     }
 

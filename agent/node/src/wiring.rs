@@ -2,6 +2,10 @@
 //!
 //! Tasks start in three stages: the connection to the servers, what adopted pods rely on, and the rest. The pod
 //! manager, the volume manager, replicated storage and the data plane process list their own.
+//!
+//! Many tasks make short calls to the file system, which block their thread when the disk stalls. So those that keep
+//! the node in the cluster and its traffic on current endpoints have a runtime of their own, the traffic runtime. They
+//! write to the disk only when the cluster's servers, CAs, CIDRs or encryption change, or the data plane restarts.
 
 use crate::context::{Agent, open_runtime};
 use crate::flags;
@@ -11,7 +15,7 @@ use crate::kubelet::{self, Kubelet};
 use crate::link::Link;
 use crate::machine::{self, Machine};
 use crate::membership::{enrol, identity};
-use crate::network::{cni, dead_nodes, dns, encryption, probes, tunnels};
+use crate::network::{cni, dead_nodes, dns, encryption, policy_revision, probes, tunnels};
 use crate::pods::{devices, images, manager, peers, shutdown, storage, streams};
 use crate::{admin, dataplane, diagnostics, health, node_state};
 use anyhow::Context as _;
@@ -23,6 +27,7 @@ use skiff_network::{Overlay, StorageRole};
 use skiff_pods::{PodManager, Report};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +39,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 type AgentTasks = Tasks<&'static Agent>;
 
 /// Runs an agent until it is stopped. Its pods keep running.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options, traffic_runtime: Handle) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         anyhow::bail!("an agent creates namespaces, mounts and cgroups: it has to run as root");
     }
@@ -65,13 +70,13 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     } else {
         started.cancel();
     }
-    spawn_link_tasks(&tasks.with(link.clone()), started.clone());
+    spawn_link_tasks(&tasks.with(link.clone()), &traffic_runtime, started.clone());
 
     let agent = Agent::open(options, node_ips, runtime, link, is_new).await?;
     let tasks = tasks.with(agent);
     peers::enable_fetching(agent)?;
     agent.link.enable_probes(agent.ports());
-    spawn_node_tasks(&tasks);
+    spawn_node_tasks(&tasks, &traffic_runtime);
 
     let config = manager::config(agent, machine.allocatable());
     let settings = kubelet::settings(&config);
@@ -84,7 +89,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     encryption::load_key(agent).await?;
     started.cancel();
-    spawn_network_tasks(&tasks);
+    spawn_network_tasks(&tasks, &traffic_runtime);
 
     // Last, because `skiff status` takes this socket as the sign of a running agent.
     tasks.spawn("node-shutdown", move |agent| shutdown::serve(pods.clone(), agent));
@@ -99,9 +104,13 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 }
 
 /// The session opens once `started` is cancelled.
-fn spawn_link_tasks(tasks: &Tasks<Link>, started: CancellationToken) {
-    tasks.spawn("session", move |link| open_sessions(link, started.clone()));
-    tasks.spawn("servers", Link::connect_to_all_servers);
+fn spawn_link_tasks(tasks: &Tasks<Link>, traffic_runtime: &Handle, started: CancellationToken) {
+    let main_runtime = Handle::current();
+    let traffic = tasks.clone().on(traffic_runtime);
+
+    traffic.spawn("session", move |link| open_sessions(link, started.clone()));
+    traffic.spawn("servers", Link::connect_to_all_servers);
+    traffic.spawn("stalls", move |link| link.watch_for_stalls(main_runtime.clone()));
     tasks.spawn("split", Link::watch_for_split);
     tasks.spawn("certificate", Link::renew);
 }
@@ -114,10 +123,11 @@ async fn open_sessions(link: Link, started: CancellationToken) -> TaskResult {
     link.session_loop().await
 }
 
-fn spawn_node_tasks(tasks: &AgentTasks) {
+fn spawn_node_tasks(tasks: &AgentTasks, traffic_runtime: &Handle) {
     let agent = *tasks.context();
+    let traffic = tasks.clone().on(traffic_runtime);
 
-    tasks.spawn("dataplane", |agent| agent.dataplane.supervise());
+    traffic.spawn("dataplane", |agent| agent.dataplane.supervise());
     tasks.spawn("flags-check", flags::check::run);
     tasks.spawn("layer-server", peers::serve);
     tasks.spawn("image-report", images::report);
@@ -168,15 +178,18 @@ fn spawn_pod_tasks(
     Ok(())
 }
 
-fn spawn_network_tasks(tasks: &AgentTasks) {
+fn spawn_network_tasks(tasks: &AgentTasks, traffic_runtime: &Handle) {
     let agent = *tasks.context();
     let options = &agent.options.network;
+    let traffic = tasks.clone().on(traffic_runtime);
 
-    tasks.spawn("node-state", node_state::reconcile);
-    tasks.spawn("revision-ack", node_state::acknowledge);
-    tasks.spawn("load-balancer-addresses", node_state::announce);
+    traffic.spawn("node-state", node_state::reconcile);
+    traffic.spawn("revision-ack", node_state::acknowledge);
+    traffic.spawn("load-balancer-addresses", node_state::announce);
+    traffic.spawn("dead-nodes", dead_nodes::detect);
+
+    tasks.spawn("policy-revision", policy_revision::store);
     tasks.spawn("probes", probes::run);
-    tasks.spawn("dead-nodes", dead_nodes::detect);
     tasks.spawn("firewall", maintain_firewall);
     tasks.spawn("wireguard-keys", encryption::manage_keys);
     tasks.spawn("wireguard-tunnels", tunnels::monitor);

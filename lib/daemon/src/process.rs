@@ -27,6 +27,13 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
+/// Starts a further runtime, with its own blocking threads, that runs until the process ends. Call it directly before
+/// [`block_on`], so that the timers of both suit [`crate::polling`].
+pub fn start_runtime(threads: usize) -> std::io::Result<tokio::runtime::Handle> {
+    let runtime = Box::leak(Box::new(runtime(threads)?));
+    Ok(runtime.handle().clone())
+}
+
 /// Runs a command to completion.
 pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = runtime(threads)?;

@@ -13,6 +13,8 @@ from harness.bench import Machine, run, wait_until
 
 _EXT4_IOC_SHUTDOWN = 0x8004587D
 _WITHOUT_LOG_FLUSH = 2
+_FIFREEZE = 0xC0045877
+_FITHAW = 0xC0045878
 
 
 def _mounts(pid):
@@ -177,6 +179,16 @@ class DiskMachine(StorageMachine):
         super().unplug()
         with self._own_disk() as root:
             fcntl.ioctl(root, _EXT4_IOC_SHUTDOWN, struct.pack("I", _WITHOUT_LOG_FLUSH))
+
+    @contextlib.contextmanager
+    def file_system_frozen(self):
+        """Every call that may write to /var/lib blocks."""
+        with self._own_disk() as root:
+            fcntl.ioctl(root, _FIFREEZE, 0)
+            try:
+                yield
+            finally:
+                fcntl.ioctl(root, _FITHAW, 0)
 
     @contextlib.contextmanager
     def disk_full(self):

@@ -143,12 +143,13 @@ impl Link {
         usage.mark_changed();
         let mut health = self.inner.health.subscribe();
         health.mark_changed();
+        let mut is_stalled = self.inner.is_stalled.subscribe();
 
         let mut trusted_bundle = self.inner.trust.pem();
         let mut fingerprint = skiff_identity::trust_fingerprint(&trusted_bundle, certificate);
         let mut sequence = 0;
 
-        loop {
+        while is_stalled.wait_for(|is_stalled| !is_stalled).await.is_ok() {
             // Parsing the certificates costs more than the rest of a heartbeat.
             let current_bundle = self.inner.trust.pem();
             if current_bundle != trusted_bundle {

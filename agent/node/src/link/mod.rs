@@ -19,6 +19,7 @@ mod round_trip;
 mod session;
 mod split;
 mod stale;
+mod stall;
 mod status;
 
 use super::machine::{Machine, NodeState};
@@ -99,6 +100,8 @@ struct Inner {
     calls_out: tokio::sync::Mutex<mpsc::Receiver<(Channel, pb::Call)>>,
     has_session: AtomicBool,
     stopping: AtomicBool,
+    /// No heartbeats are sent while this is set.
+    is_stalled: watch::Sender<bool>,
     outage: Mutex<Outage>,
     pin: Mutex<ClusterPin>,
     survey_now: Notify,
@@ -168,6 +171,7 @@ impl Link {
             calls_out: calls_out.into(),
             has_session: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
+            is_stalled: watch::Sender::new(false),
             outage: Mutex::default(),
             pin: Mutex::new(pin.unwrap_or_default()),
             survey_now: Notify::new(),

@@ -1,9 +1,12 @@
 //! Persists the store revision at which this node's NetworkPolicy rules last changed, across agent restarts.
 //!
 //! A partitioned server serves stale state. Without this revision, a restarted agent would accept that state and reopen
-//! traffic that has since been denied.
+//! traffic that has since been denied. The rules do not wait for the write, so the stored revision lags while the disk
+//! is stalled or full.
 
+use crate::context::Agent;
 use anyhow::Context as _;
+use skiff_daemon::tasks::TaskResult;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -16,10 +19,24 @@ pub fn read(dir: &Path) -> u64 {
     std::fs::read_to_string(file(dir)).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
+/// Stores each new revision.
+pub async fn store(agent: &'static Agent) -> TaskResult {
+    let mut revisions = agent.policy_revision.subscribe();
+    loop {
+        let revision = *revisions.borrow_and_update();
+        if let Some(revision) = revision
+            && let Err(error) = tokio::task::spawn_blocking(move || save(agent.link.dir(), revision)).await?
+        {
+            tracing::warn!("{error:#}");
+        }
+        revisions.changed().await?;
+    }
+}
+
 /// Overwrites the stored revision.
-pub fn save(dir: &Path, revision: u64) -> anyhow::Result<()> {
+fn save(dir: &Path, revision: u64) -> anyhow::Result<()> {
     let path = file(dir);
-    // A fixed-length write in place is atomic too. Every new pod waits for this, and a rename would wait for the disk.
+    // A fixed-length write in place is atomic too, and a rename would flush the file for every new pod.
     let write = || {
         let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         file.write_all_at(format!("{revision:20}\n").as_bytes(), 0)

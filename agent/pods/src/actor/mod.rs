@@ -1,8 +1,8 @@
 //! Per-pod worker task: plans, starts actions and applies their results to the observed state.
 //!
 //! The actor is the sole owner of the pod's state. Slow work runs in subtasks that return an [`Event`], so the actor
-//! never waits for a process, an image or the network. A hung pod affects no other, and deletions are handled
-//! immediately.
+//! never waits for a process, an image or the network, and only briefly for the disk. A hung pod affects no other, and
+//! deletions are handled immediately.
 
 mod admission;
 mod decisions;
@@ -11,6 +11,7 @@ mod fencing;
 mod kept_data;
 mod outcome;
 mod publish;
+mod record_writer;
 mod resize;
 mod state;
 
@@ -42,6 +43,7 @@ use crate::steps::{mounts, preconditions, prepare};
 use crate::storage::local_storage::StorageLimits;
 use crate::streams::directory::PodDirectory;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use record_writer::RecordWriter;
 use skiff_daemon::clock::ClockSteps;
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use skiff_volumes::log_if_slow;
@@ -93,6 +95,7 @@ impl PodActor {
             directory,
             input,
             current,
+            record: RecordWriter::new(paths.dir.clone()),
             paths,
             created_ms: observed.start_ms,
             observed,
@@ -449,6 +452,10 @@ impl PodActor {
 
     fn create_sandbox(&mut self) {
         self.observed.sandbox = Sandbox::Creating;
+        // This creates the pod's directory. On a stalled disk the step waits for it, instead of blocking a thread.
+        self.save(self.reported.clone());
+        let written = self.record.written();
+
         let ctx = self.ctx.clone();
         let pod = self.allocated_pod();
         let paths = self.paths.clone();
@@ -457,6 +464,7 @@ impl PodActor {
         self.tokens = self.blocked.is_none().then(|| prepare::request_tokens(&ctx, &pod));
         let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
         spawn_step(async move {
+            log_if_slow("the pod's record", written).await;
             if let Some(lease_holder) = lease_holder
                 && !log_if_slow("a fencing lease", lease_holder.may_mount()).await
             {
@@ -635,6 +643,7 @@ impl PodActor {
 
         // Persist first, or a restarted agent would start the container twice.
         self.save(self.reported.clone());
+        let written = self.record.written();
 
         let processes_of = self.processes_of(name);
         self.stopping_since_ms = None;
@@ -654,6 +663,7 @@ impl PodActor {
         let name = name.to_owned();
         let sender = self.sender.clone();
         spawn_step(async move {
+            log_if_slow("the pod's record", written).await;
             let work = starter.start(&container, attempt);
             let result = catch_panic("start", &identity(&starter.pod).uid, work).await;
             let result = result.unwrap_or_else(|message| Err(StartError::Config(message)));

@@ -23,6 +23,7 @@ use crate::spec::translate::identity;
 use crate::steps::preconditions::Blocked;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::termination_message;
+use futures_util::FutureExt as _;
 use skiff_runtime::Phase;
 use std::time::Duration;
 
@@ -89,7 +90,8 @@ impl PodActor {
                 if !state.gone {
                     // Persist the exit code before the helper discards it.
                     self.save(self.reported.clone());
-                    spawn_step(remove_container(sandbox.clone(), id));
+                    let sandbox = sandbox.clone();
+                    spawn_step(self.record.written().then(|()| remove_container(sandbox, id)));
                 }
             }
         }

@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// The longest time for which a transient status is held back.
 const HOLD_MS: u64 = 1_000;
+/// A status is stored before it is reported, unless that takes longer. A pod on a stalled disk must lose its endpoints.
+const RECORD_WAIT: Duration = Duration::from_secs(1);
 
 impl PodActor {
     /// Publishes, saves and reports any changes.
@@ -65,6 +67,10 @@ impl PodActor {
         if !self.has_reported && self.report_ms.is_none_or(|due_ms| due_ms <= now) {
             self.has_reported = true;
             self.report_ms = None;
+            if tokio::time::timeout(RECORD_WAIT, self.record.written()).await.is_err() {
+                tracing::debug!("the disk is slow, so the pod's status is reported before it is stored");
+            }
+
             let id = identity(self.pod());
             let status = self.reported.clone();
             tracing::debug!(phase = status.phase, "reporting the pod's status");
@@ -76,10 +82,8 @@ impl PodActor {
 
     pub(super) fn save(&mut self, status: PodStatus) {
         let record = PodRecord { pod: Pod::clone(self.pod()), observed: self.observed.clone(), status };
-        if let Err(error) = record.save(&self.paths.dir) {
-            tracing::error!(dir = %self.paths.dir.display(), "failed to save pod record: {error}");
-        }
-        self.saved = Some(record.observed);
+        self.saved = Some(self.observed.clone());
+        self.record.save(record);
     }
 
     /// Shows an adopted pod's logs to collectors. COMPAT(0.1): those agents did not.
@@ -143,6 +147,9 @@ impl PodActor {
 
     /// Removes the pod's remaining files and reports it as gone.
     pub(super) async fn clean(&mut self) {
+        // A later write would create the directory again.
+        self.record.written().await;
+
         let id = identity(self.pod());
         keep_logs(&self.ctx, self.pod(), &self.paths, |_| true).await;
         self.directory.remove(&self.key(), &id.uid);

@@ -1,5 +1,6 @@
 //! State and event types of the per-pod worker task (`PodActor`).
 
+use super::record_writer::RecordWriter;
 use crate::context::Context;
 use crate::life::allocation::PodAllocation;
 use crate::life::backoff::Backoff;
@@ -101,6 +102,7 @@ pub struct PodActor {
     pub(super) report_ms: Option<u64>,
     /// The request for the pod's first tokens, which runs while its sandbox is created.
     pub(super) tokens: Option<prepare::TokenTask>,
+    pub(super) record: RecordWriter,
     pub(super) saved: Option<ObservedPod>,
     /// The node resources allocated to the pod.
     pub(super) allocation: PodAllocation,

@@ -3,7 +3,7 @@
 use crate::data_dir;
 use crate::flags::service::AgentArgs;
 use crate::service::startup::{restore_cgroup_limits, wait_for_data};
-use skiff_daemon::process::{block_on, reset_priority};
+use skiff_daemon::process::{block_on, reset_priority, start_runtime};
 
 pub fn run(args: AgentArgs) -> anyhow::Result<()> {
     // Files shared with containers get their requested modes; the agent sets private modes explicitly on its
@@ -16,5 +16,7 @@ pub fn run(args: AgentArgs) -> anyhow::Result<()> {
     let data = wait_for_data(args.data())?;
     let options = args.options()?;
     data_dir::open_agent(&options.data_dir)?;
-    block_on(2, data.record_during(skiff_node::run(options)))
+
+    let traffic_runtime = start_runtime(2)?;
+    block_on(2, data.record_during(skiff_node::run(options, traffic_runtime)))
 }

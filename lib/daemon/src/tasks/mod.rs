@@ -17,6 +17,7 @@ use status::Record;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -47,6 +48,8 @@ tokio::task_local! {
 pub struct Tasks<C = ()> {
     context: C,
     subject: String,
+    /// `None` for the runtime of the caller that spawns a task.
+    runtime: Option<Handle>,
     group: Arc<Group>,
 }
 
@@ -68,23 +71,28 @@ impl<C: Clone + Send + 'static> Tasks<C> {
         let cancel = parent.child_token();
         let guard = cancel.clone().drop_guard();
         let group = Group { cancel, tracker: TaskTracker::new(), _cancel_on_drop: Some(guard) };
-        Tasks { context, subject: String::new(), group: Arc::new(group) }
+        Tasks { context, subject: String::new(), runtime: None, group: Arc::new(group) }
     }
 
     /// Creates a group that outlives its handles, and runs until `stop` is cancelled.
     pub fn until(stop: &CancellationToken, context: C) -> Tasks<C> {
         let group = Group { cancel: stop.child_token(), tracker: TaskTracker::new(), _cancel_on_drop: None };
-        Tasks { context, subject: String::new(), group: Arc::new(group) }
+        Tasks { context, subject: String::new(), runtime: None, group: Arc::new(group) }
     }
 
     /// Returns a handle to the same group whose tasks take another context.
     pub fn with<D>(&self, context: D) -> Tasks<D> {
-        Tasks { context, subject: self.subject.clone(), group: self.group.clone() }
+        Tasks { context, subject: self.subject.clone(), runtime: self.runtime.clone(), group: self.group.clone() }
     }
 
     /// Names what this handle's tasks work on, such as a server's address, where several have the same name.
     pub fn about(self, subject: impl Into<String>) -> Tasks<C> {
         Tasks { subject: subject.into(), ..self }
+    }
+
+    /// Runs this handle's tasks on another runtime.
+    pub fn on(self, runtime: &Handle) -> Tasks<C> {
+        Tasks { runtime: Some(runtime.clone()), ..self }
     }
 
     pub fn context(&self) -> &C {
@@ -97,14 +105,19 @@ impl<C: Clone + Send + 'static> Tasks<C> {
         F: Future<Output = TaskResult> + Send + 'static,
     {
         let context = self.context.clone();
-        self.group.spawn(name, &self.subject, Box::new(move || Some(task(context.clone()).boxed())));
+        self.start(name, Box::new(move || Some(task(context.clone()).boxed())));
     }
 
     /// Runs a task that cannot be restarted, because it owns state that a second run could not rebuild. After an error
     /// it stays listed as failing.
     pub fn spawn_once(&self, name: &'static str, task: impl Future<Output = TaskResult> + Send + 'static) {
         let mut task = Some(task.boxed());
-        self.group.spawn(name, &self.subject, Box::new(move || task.take()));
+        self.start(name, Box::new(move || task.take()));
+    }
+
+    fn start(&self, name: &'static str, start: Start) {
+        let _entered = self.runtime.as_ref().map(Handle::enter);
+        self.group.spawn(name, &self.subject, start);
     }
 
     /// Cancels the group's tasks, and waits until they have stopped.

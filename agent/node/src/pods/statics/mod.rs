@@ -34,6 +34,8 @@ pub struct StaticPods {
     storage: Arc<NodeStorage>,
     /// The desired state for the pod manager.
     level: watch::Sender<Arc<DesiredState>>,
+    /// Locked while the disk is read, which an update from the servers must not wait for.
+    files: Mutex<ManifestFiles>,
     state: Mutex<State>,
     /// Signals that mirror pods are out of sync.
     out_of_sync: Notify,
@@ -41,7 +43,6 @@ pub struct StaticPods {
 
 #[derive(Default)]
 struct State {
-    files: ManifestFiles,
     pods: ObjectMap<Pod>,
     problems: Vec<String>,
     /// The desired state from the servers.
@@ -79,6 +80,7 @@ impl StaticPods {
             dir,
             storage,
             level: watch::Sender::default(),
+            files: Mutex::default(),
             state: Mutex::default(),
             out_of_sync: Notify::new(),
         };
@@ -131,11 +133,11 @@ impl StaticPods {
 
     fn scan(&self) {
         let dirs: Vec<_> = self.storage.paths.manifest_dirs().into_iter().chain(self.dir.clone()).collect();
-        let mut state = self.state();
-        let scanned =
-            skiff_daemon::supervise::catch_panic("static pods", &self.node, || state.files.scan(&dirs, &self.node));
+        let scan = || self.files.lock().scan(&dirs, &self.node);
+        let scanned = skiff_daemon::supervise::catch_panic("static pods", &self.node, scan);
         let Ok((pods, problems)) = scanned else { return };
 
+        let mut state = self.state();
         self.report_problems(&mut state.problems, problems);
         if state.pods != pods {
             state.statuses.retain(|uid, _| pods.values().any(|pod| local_uid(pod) == uid));
