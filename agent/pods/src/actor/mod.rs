@@ -5,6 +5,7 @@
 //! deletions are handled immediately.
 
 mod admission;
+mod containers;
 mod decisions;
 mod disruption;
 mod fencing;
@@ -13,52 +14,41 @@ mod outcome;
 mod publish;
 mod record_writer;
 mod resize;
+mod sandbox;
 mod state;
 
-use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
-use crate::data::kept_layers;
 use crate::life::addresses::PodIps;
 use crate::life::allocation::PodAllocation;
 use crate::life::backoff::Backoff;
 use crate::life::fit::{Footprint, Occupant};
 use crate::life::from_status::recover_from_status;
-use crate::life::lease;
 use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Volumes};
-use crate::life::plan::{Action, DesiredPod, EVICTED, plan};
+use crate::life::plan::{Action, DesiredPod, plan};
 use crate::life::record::PodRecord;
-use crate::life::resize::{POD, is_allocated, with_allocated};
-use crate::logging::{self, spawn_blocking_step, spawn_step};
+use crate::life::resize::{is_allocated, with_allocated};
+use crate::logging;
 use crate::objects::Key;
 use crate::outcome::PodOutcome;
-use crate::probes::probe::{self};
-use crate::spec::critical::is_static;
 use crate::spec::ephemeral;
-use crate::spec::resources::{containers, with_pod_limits};
+use crate::spec::resources::containers;
 use crate::spec::translate::container_id;
-use crate::spec::translate::{PodPaths, identity, stop_signal};
-use crate::steps::kill::{ContainerStop, MIN_GRACE_AFTER_HOOK};
-use crate::steps::start::{ContainerStarter, StartError, target};
-use crate::steps::{mounts, preconditions, prepare};
-use crate::storage::local_storage::StorageLimits;
+use crate::spec::translate::{PodPaths, identity};
+use crate::steps::{mounts, prepare};
 use crate::streams::directory::PodDirectory;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use record_writer::RecordWriter;
 use skiff_daemon::clock::ClockSteps;
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
-use skiff_volumes::log_if_slow;
-use state::{ContainerTasks, Event};
+use state::Event;
 pub use state::{PodActor, PodInput};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio_util::task::AbortOnDropHandle;
 
 /// Capacity of the subtask result queue, more than any pod needs at once.
 const EVENTS_MAX: usize = 64;
-/// Delay before retrying a failed sandbox teardown.
-const RETRY_MS: u64 = 2_000;
 /// Exponential backoff limits for sandbox and volume setup, matching the kubelet's volume operations.
 const SETUP_FIRST_MS: u64 = 500;
 const SETUP_LONGEST_MS: u64 = 122_000;
@@ -363,42 +353,12 @@ impl PodActor {
         matching.or_else(|| ephemeral::find(spec, name).map(ephemeral::container))
     }
 
-    /// The container instance whose PID namespace an ephemeral container joins, or empty for none.
-    fn processes_of(&self, name: &str) -> Result<String, String> {
-        let Some(target) = self.pod().spec.as_ref().and_then(|spec| ephemeral::target(spec, name)) else {
-            return Ok(String::new());
-        };
-        match self.observed.containers.get(target) {
-            Some(observed) if matches!(observed.stage, Stage::Running { .. }) => {
-                Ok(container_id(target, observed.attempt))
-            }
-            _ => Err(format!("unable to find target container {target}")),
-        }
-    }
-
     fn seen(&mut self, name: &str) -> &mut ContainerObserved {
         self.observed.containers.entry(name.to_owned()).or_default()
     }
 
     fn ip(&self) -> Option<PodIps> {
         self.observed.ip.clone()
-    }
-
-    fn set_sandbox(&mut self, sandbox: RuntimePod) {
-        self.states = Some(sandbox.watch());
-
-        let limits = StorageLimits::of(self.pod()).filter(|_| !is_static(self.pod()));
-        self.storage = limits.map(|limits| {
-            let sandbox = sandbox.clone();
-            let paths = self.paths.clone();
-            let sender = self.sender.clone();
-            AbortOnDropHandle::new(spawn_step(async move {
-                let message = limits.wait_until_exceeded(sandbox, paths).await;
-                let _ = sender.send(Event::Evicted(message)).await;
-            }))
-        });
-        self.sandbox = Some(sandbox);
-        self.watch_data();
     }
 
     async fn event(&self, container: Option<&str>, warning: bool, reason: &str, message: String) {
@@ -448,313 +408,6 @@ impl PodActor {
             }
         }
         false
-    }
-
-    fn create_sandbox(&mut self) {
-        self.observed.sandbox = Sandbox::Creating;
-        // This creates the pod's directory. On a stalled disk the step waits for it, instead of blocking a thread.
-        self.save(self.reported.clone());
-        let written = self.record.written();
-
-        let ctx = self.ctx.clone();
-        let pod = self.allocated_pod();
-        let paths = self.paths.clone();
-        let sender = self.sender.clone();
-
-        self.tokens = self.blocked.is_none().then(|| prepare::request_tokens(&ctx, &pod));
-        let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
-        spawn_step(async move {
-            log_if_slow("the pod's record", written).await;
-            if let Some(lease_holder) = lease_holder
-                && !log_if_slow("a fencing lease", lease_holder.may_mount()).await
-            {
-                let message = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
-                return drop(sender.send(Event::Sandbox(Err(("Fenced", message)))).await);
-            }
-
-            let state = ctx.now();
-            if let Err(blocked) = preconditions::check(&ctx, &pod, &state).await {
-                return drop(sender.send(Event::Blocked(blocked)).await);
-            }
-
-            let work = prepare::sandbox(&ctx, &pod, &paths, &state);
-            let result = catch_panic("sandbox", &identity(&pod).uid, work).await;
-            let result = match result {
-                Ok(result) => result,
-                Err(message) => {
-                    prepare::clear(&ctx, &pod).await;
-                    Err(("FailedCreatePodSandBox", message))
-                }
-            };
-            if let Err(mpsc::error::SendError(Event::Sandbox(Ok((sandbox, _))))) =
-                sender.send(Event::Sandbox(result)).await
-            {
-                drop(sandbox);
-            }
-        });
-    }
-
-    fn tear_down(&mut self) {
-        self.observed.sandbox = Sandbox::TearingDown;
-        for tasks in self.live.values() {
-            tasks.cancel.cancel();
-        }
-        self.live.clear();
-        self.states = None;
-        self.fencing = Default::default();
-        self.storage = None;
-        self.data_watch = None;
-
-        // A terminal pod's volumes are no longer read and may have filled the disk.
-        let unused_volumes_dir = self.observed.end.is_some().then(|| self.paths.volumes());
-        let lacks_space = self.pressure_state.borrow().pressure.disk;
-        let is_evicted_for_storage =
-            lacks_space && self.observed.end.as_ref().is_some_and(|outcome| outcome.reason == EVICTED);
-        self.ctx.doomed_layers.lock().extend(is_evicted_for_storage.then(|| identity(self.pod()).uid));
-
-        let ctx = self.ctx.clone();
-        let pod = self.pod().clone();
-        let sandbox = self.sandbox.take();
-        let sender = self.sender.clone();
-        spawn_step(async move {
-            let try_tear_down = async || {
-                let work = prepare::tear_down(&ctx, &pod, sandbox.clone());
-                catch_panic("tear down", &identity(&pod).uid, work).await.flatten()
-            };
-            while let Err(error) = try_tear_down().await {
-                ctx.log_failure(&pod, None, "FailedKillPod", &format!("cannot tear the pod down: {error}"));
-                tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
-            }
-
-            kept_layers::release(&ctx, &pod, is_evicted_for_storage);
-            ctx.doomed_layers.lock().remove(&identity(&pod).uid);
-
-            if let Some(dir) = unused_volumes_dir {
-                let discarded =
-                    spawn_blocking_step(move || dir.exists().then(|| ctx.deps.runtime.trash().discard(&dir))).await;
-                let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-                match discarded {
-                    Ok(Some(Err(error))) => tracing::warn!("cannot delete the pod's ephemeral volumes: {error}"),
-                    Ok(Some(Ok(()))) if volumes.any(|volume| volume.empty_dir.is_some()) => {
-                        tracing::info!("deleted the pod's emptyDir volumes: the pod has terminated")
-                    }
-                    _ => {}
-                }
-            }
-            let _ = sender.send(Event::TornDown).await;
-        });
-    }
-
-    async fn note_pull_back_off(&mut self, name: &str) {
-        let image = self.container(name).and_then(|container| container.image).unwrap_or_default();
-        let text = format!("Back-off pulling image {image:?}");
-        if let Stage::Waiting { reason, message, .. } = &mut self.seen(name).stage {
-            *reason = "ImagePullBackOff".into();
-            *message = format!("{text}: {message}");
-        }
-        self.event(Some(name), false, "BackOff", text).await;
-        self.ctx
-            .report_event(
-                self.pod(),
-                Some(name),
-                true,
-                "Failed",
-                skiff_objects::messages::state_event("ImagePullBackOff"),
-            )
-            .await;
-    }
-
-    /// Writes the pod's files, initially or after an object change or for token renewal.
-    fn refresh(&mut self, is_first: bool) {
-        // Clear the timer in case the write is skipped. The next successful write sets it again.
-        self.renew_ms = u64::MAX;
-        let Some(sandbox) = self.sandbox.clone() else { return };
-        self.refresh_again = self.refreshing;
-        if self.refreshing || (!is_first && self.observed.volumes != Volumes::Ready) {
-            return;
-        }
-
-        self.refreshing = true;
-        let tokens = self.tokens.take();
-        let ctx = self.ctx.clone();
-        let pod = self.pod().clone();
-        let paths = self.paths.clone();
-        let ip = self.ip();
-        let sender = self.sender.clone();
-        spawn_step(async move {
-            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, is_first, tokens);
-            let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
-            let _ = sender.send(Event::Files { first: is_first, result }).await;
-        });
-    }
-
-    /// Reattaches the pod to the network after an agent restart.
-    fn reattach(&self) {
-        let (Some(sandbox), Some(PodIps(recorded_ips))) = (self.sandbox.clone(), self.ip()) else { return };
-
-        let ctx = self.ctx.clone();
-        let pod = self.pod().clone();
-        let sender = self.sender.clone();
-        spawn_step(async move {
-            match prepare::attach(&ctx, &pod, &sandbox).await {
-                Ok(ips) if recorded_ips.iter().all(|ip| ips.contains(ip)) => {}
-                Ok(_) => {
-                    let _ = sender.send(Event::AddressLost(recorded_ips)).await;
-                }
-                Err(reason) => {
-                    let message = format!("reattach the pod to the network: {reason}");
-                    ctx.event(&pod, None, true, "NetworkNotReady", message).await;
-                }
-            }
-        });
-    }
-
-    fn start(&mut self, name: &str, now: u64) {
-        let (Some(mut container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
-        let allocated = self.observed.given.get(name).cloned();
-        let pod_level = self.observed.given.get(POD).cloned();
-        container.resources =
-            allocated.as_ref().map(|container_resources| with_pod_limits(container_resources, pod_level.as_ref()));
-        let restarts = self.seen(name).restarts;
-        let resumed_image = self.image_before_shutdown(&container);
-
-        let uses_docker_backoff = crate::spec::docker::keeps_files(self.pod());
-        let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
-        let observed = self.seen(name);
-        observed.resources = allocated;
-        observed.inherited = pod_level;
-        let was_replaced = std::mem::take(&mut observed.replaced);
-        if let Stage::Exited(exit) = &observed.stage {
-            observed.last = Some(exit.clone());
-            observed.attempt += 1;
-            observed.restarts += 1;
-            if is_requested {
-                observed.backoff = Default::default();
-            } else if uses_docker_backoff {
-                observed.backoff.attempt_like_docker(now);
-            } else if !was_replaced {
-                observed.backoff.attempt(now);
-            }
-        }
-
-        observed.stage = Stage::Starting;
-        observed.image = container.image.clone().unwrap_or_default();
-        let attempt = observed.attempt;
-
-        // Persist first, or a restarted agent would start the container twice.
-        self.save(self.reported.clone());
-        let written = self.record.written();
-
-        let processes_of = self.processes_of(name);
-        self.stopping_since_ms = None;
-        let tasks = ContainerTasks::default();
-        let starter = ContainerStarter {
-            ctx: self.ctx.clone(),
-            pod: self.allocated_pod(),
-            paths: self.paths.clone(),
-            sandbox,
-            ip: self.observed.ip.clone(),
-            processes_of,
-            resumed_image,
-            cancel: tasks.cancel.clone(),
-        };
-        self.live.insert(name.to_owned(), tasks);
-
-        let name = name.to_owned();
-        let sender = self.sender.clone();
-        spawn_step(async move {
-            log_if_slow("the pod's record", written).await;
-            let work = starter.start(&container, attempt);
-            let result = catch_panic("start", &identity(&starter.pod).uid, work).await;
-            let result = result.unwrap_or_else(|message| Err(StartError::Config(message)));
-            let _ = sender.send(Event::Started { name, attempt, result }).await;
-        });
-    }
-
-    /// The remaining grace period. A pod has only one, so sidecars, which stop in sequence, get the remainder.
-    fn grace_left(&mut self, name: &str, grace_seconds: u64, now: u64) -> u64 {
-        if grace_seconds == 0 || self.live.get(name).is_some_and(|tasks| tasks.kill.is_some()) {
-            return grace_seconds;
-        }
-
-        let stopping_since_ms = *self.stopping_since_ms.get_or_insert(now);
-        let elapsed_seconds = now.saturating_sub(stopping_since_ms) / 1000;
-        grace_seconds.saturating_sub(elapsed_seconds).max(MIN_GRACE_AFTER_HOOK.as_secs().min(grace_seconds))
-    }
-
-    /// Starts stopping a container, or shortens a stop in progress. `restart_reason` is set if it will be restarted.
-    async fn kill(&mut self, name: &str, grace_seconds: u64, restart_reason: Option<decisions::RestartReason>) {
-        let Some(container) = self.container(name) else { return };
-        let tasks = self.live.entry(name.to_owned()).or_default();
-        tasks.cancel.cancel();
-        let deadline_ms = now_ms().saturating_add(grace_seconds.saturating_mul(1000));
-
-        let Some(sandbox) = self.sandbox.clone() else { return };
-        let stage = self.observed.containers.get(name).map(|observed| &observed.stage);
-        if !matches!(stage, Some(Stage::Running { .. })) {
-            return;
-        }
-
-        let is_shortened = match &tasks.kill {
-            Some((_, previous_deadline_ms)) if *previous_deadline_ms <= deadline_ms => return,
-            Some(_) => true,
-            None => false,
-        };
-        tasks.probes = tasks.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
-        if is_shortened {
-            tracing::debug!(container = name, grace_seconds, "shortening the grace period");
-        } else {
-            self.log_stop(name, grace_seconds, restart_reason.as_ref());
-            let message =
-                restart_reason.map_or_else(|| format!("Stopping container {name}"), |reason| reason.to_string());
-            self.ctx.report_event(self.pod(), Some(name), false, "Killing", message).await;
-        }
-
-        // The spec or the tag may name another image by now.
-        let image_ref = self.seen(name).image_ref.clone();
-        let images = self.ctx.deps.runtime.images();
-        let image = images.resolve(&image_ref).or_else(|| images.resolve(container.image.as_deref()?));
-        let signal = stop_signal(&container, &image.map(|image| image.config).unwrap_or_default());
-        let attempt = self.seen(name).attempt;
-        if let Stage::Running { killing, .. } = &mut self.seen(name).stage {
-            *killing = true;
-        }
-
-        let stop = ContainerStop {
-            ctx: self.ctx.clone(),
-            pod: self.pod().clone(),
-            target: target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref()),
-            container,
-            grace: Duration::from_secs(grace_seconds),
-            hook: !is_shortened,
-            signal,
-        };
-        let task = AbortOnDropHandle::new(spawn_step(stop.kill()));
-        self.live.entry(name.to_owned()).or_default().kill = Some((task, deadline_ms));
-    }
-
-    fn start_probes(&mut self, name: &str, age: Duration) {
-        let (Some(container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
-        let observed = self.seen(name);
-        let attempt = observed.attempt;
-        let restored = (observed.started, observed.ready);
-        let target = target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref());
-
-        let (sender, mut updates) = mpsc::channel(4);
-        let events = self.sender.clone();
-        let container_name = name.to_owned();
-        let task = spawn_step(async move {
-            let forward = async {
-                while let Some(update) = updates.recv().await {
-                    let event = Event::Probe { name: container_name.clone(), attempt, update };
-                    if events.send(event).await.is_err() {
-                        return;
-                    }
-                }
-            };
-            tokio::join!(probe::run(container, target, age, restored, sender), forward);
-        });
-        self.live.entry(name.to_owned()).or_default().probes = Some(AbortOnDropHandle::new(task));
     }
 }
 
