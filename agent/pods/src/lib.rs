@@ -81,6 +81,7 @@ mod streams;
 mod traits;
 pub mod volumes;
 
+pub use actor::records_written;
 pub use build_caches::{BuildCache, BuildCaches};
 pub use build_pods::{BuildPod, BuildPods};
 pub use context::{PodsConfig, PodsDeps};

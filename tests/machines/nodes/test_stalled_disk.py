@@ -1,7 +1,9 @@
-"""A node whose disk takes no writes stays in the cluster, and sends its traffic to the current pods."""
+"""A node whose disk takes no writes sends its traffic to the current pods, and loses its own only after a long stall."""
 
 import os
 import signal
+
+import pytest
 
 from harness.bench import (
     Cluster,
@@ -29,6 +31,14 @@ def on_agent(name, replicas=1):
     return workload("Deployment", name, web_pod(nodeName="a1"), replicas=replicas)
 
 
+def restarted_at_once(pod):
+    """Its liveness probe fails before its readiness probe does."""
+    container = pod["containers"][0]
+    container["startupProbe"] = {**container["readinessProbe"], "failureThreshold": 60}
+    container["livenessProbe"] = {**container["readinessProbe"], "failureThreshold": 1}
+    return pod
+
+
 def problems(cluster):
     return {(one["kind"], one["subject"]["name"]) for one in cluster.get("/skiff/health")["problems"]}
 
@@ -38,7 +48,8 @@ def test_a_node_follows_a_deploy_while_its_disk_stalls(bench):
     node = cluster["a1"]
     site = workload("Deployment", "web", web_pod(nodeName="s1"))
     port_holder = workload("Deployment", "port", with_host_port(web_pod(nodeName="a1"), 8081))
-    cluster.apply(site, service("web", CLUSTER_IP), ingress("web"), port_holder, on_agent("old", 3), on_agent("sick"))
+    sickly = workload("Deployment", "sick", restarted_at_once(web_pod(nodeName="a1")))
+    cluster.apply(site, service("web", CLUSTER_IP), ingress("web"), port_holder, on_agent("old", 3), sickly)
     cluster.wait_for_pods(6)
     (sick,) = cluster.pods("sick")
     sick_network = os.readlink(f"/proc/{node.web_servers()[sick]}/ns/net")
@@ -47,9 +58,9 @@ def test_a_node_follows_a_deploy_while_its_disk_stalls(bench):
         return {http_get(CLUSTER_IP), http_get(node.address, host="web")}
 
     with Traffic(node.pid, responders) as traffic, node.file_system_frozen():
+        wait_until("the stall is reported", lambda: ("DiskStalled", "a1") in problems(cluster))
         cluster.kubectl("delete", "deployment", "old", "port", "--wait=false")
         cluster.apply(on_agent("new", 3))
-        wait_until("the stall is reported", lambda: ("DiskStalled", "a1") in problems(cluster))
 
         cluster.kubectl("rollout", "restart", "deployment/web")
         cluster.kubectl("rollout", "status", "deployment/web")
@@ -68,3 +79,19 @@ def test_a_node_follows_a_deploy_while_its_disk_stalls(bench):
     cluster.wait_for_pods(3, "new")
     wait_until("the deleted pods are gone", lambda: not cluster.pods("old") and not cluster.pods("port"))
     assert len(list((node.data_dir / "agent/pods").iterdir())) == 4
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_node_that_cannot_start_a_pod_loses_it_and_returns_with_its_disk(bench):
+    cluster = Cluster(bench, kind=DiskMachine)
+
+    with cluster["a1"].file_system_frozen():
+        cluster.apply(workload("Deployment", "web", web_pod(prefer="a1")))
+        wait_until("a1 has the pod", lambda: [pod["spec"].get("nodeName") for pod in cluster.pods().values()] == ["a1"])
+        wait_until("a spare serves", lambda: any(map(is_ready, cluster.pods().values())), 90)
+        assert "check this node's disk" in cluster["a1"].log()
+
+    cluster.apply(on_agent("later"))
+    cluster.wait_for_pods(2)
+    wait_until("a1 has no problem", lambda: "a1" not in {name for _, name in problems(cluster)})

@@ -1,7 +1,7 @@
-//! Suspends the heartbeats while the agent's main runtime is stalled, as by a disk that hangs.
+//! Suspends the heartbeats while a disk that hangs holds up the pods' records, or the agent's whole main runtime.
 //!
-//! The heartbeats have another runtime, so that a slow disk does not look like a lost node. But a node that has stopped
-//! managing its pods must lose them.
+//! The heartbeats have another runtime, so that a slow disk does not look like a lost node. But a node that can no
+//! longer start or restart its pods must lose them, and get no new ones.
 
 use super::Link;
 use skiff_daemon::polling::next_round;
@@ -23,8 +23,8 @@ impl Link {
 async fn detect(runtime: &Handle, is_stalled: &watch::Sender<bool>) -> TaskResult {
     loop {
         next_round(CHECK_INTERVAL).await;
-        let mut empty_task = runtime.spawn(async {});
-        if tokio::time::timeout(STALL_MAX, &mut empty_task).await.is_ok() {
+        let mut written = runtime.spawn(skiff_pods::records_written());
+        if tokio::time::timeout(STALL_MAX, &mut written).await.is_ok() {
             continue;
         }
 
@@ -34,7 +34,7 @@ async fn detect(runtime: &Handle, is_stalled: &watch::Sender<bool>) -> TaskResul
             STALL_MAX.as_secs()
         );
 
-        let finished = empty_task.await;
+        let finished = written.await;
         is_stalled.send_replace(false);
         finished?;
         tracing::info!("the agent manages its pods again, and sends heartbeats");

@@ -172,7 +172,8 @@ impl PodActor {
             Some(_) => true,
             None => false,
         };
-        tasks.probes = tasks.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
+        // A container may stop serving long before its exit is seen, so its readiness probe continues.
+        tasks.probes = tasks.probes.take().filter(|_| container.readiness_probe.is_some());
         if is_shortened {
             tracing::debug!(container = name, grace_seconds, "shortening the grace period");
         } else {

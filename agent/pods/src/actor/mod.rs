@@ -38,6 +38,7 @@ use crate::steps::{mounts, prepare};
 use crate::streams::directory::PodDirectory;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use record_writer::RecordWriter;
+pub use record_writer::records_written;
 use skiff_daemon::clock::ClockSteps;
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use state::Event;

@@ -10,8 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Shared by all pods, whose records would otherwise occupy every blocking thread during a stall.
-static WRITES_AT_ONCE: Semaphore = Semaphore::const_new(2);
+/// For all pods together, whose records would otherwise occupy every blocking thread during a stall.
+const WRITES_AT_ONCE: u32 = 2;
+
+static TURNS: Semaphore = Semaphore::const_new(WRITES_AT_ONCE as usize);
 
 /// Completes when a write has ended, also with an error.
 pub(super) type Written = Shared<BoxFuture<'static, ()>>;
@@ -51,8 +53,13 @@ impl RecordWriter {
     }
 }
 
+/// Waits for the writes of all pods' records that are running or waiting for their turn.
+pub async fn records_written() {
+    drop(TURNS.acquire_many(WRITES_AT_ONCE).await);
+}
+
 async fn write_queued(queued: Arc<Mutex<Option<PodRecord>>>, dir: PathBuf) -> io::Result<()> {
-    let _turn = WRITES_AT_ONCE.acquire().await.map_err(io::Error::other)?;
+    let _turn = TURNS.acquire().await.map_err(io::Error::other)?;
 
     let Some(record) = queued.lock().take() else { return Ok(()) };
     spawn_blocking_step(move || record.save(&dir)).await?
