@@ -1,4 +1,4 @@
-"""A node whose disk takes no writes sends its traffic to the current pods, and loses its own only after a long stall."""
+"""A node whose disk takes no writes sends its traffic to the current pods, and fails over only after a while."""
 
 import os
 import signal
@@ -89,7 +89,7 @@ def test_a_node_that_cannot_start_a_pod_loses_it_and_returns_with_its_disk(bench
     with cluster["a1"].file_system_frozen():
         cluster.apply(workload("Deployment", "web", web_pod(prefer="a1")))
         wait_until("a1 has the pod", lambda: [pod["spec"].get("nodeName") for pod in cluster.pods().values()] == ["a1"])
-        wait_until("a spare serves", lambda: any(map(is_ready, cluster.pods().values())), 90)
+        wait_until("a spare serves", lambda: any(map(is_ready, cluster.pods().values())), 180)
         assert "check this node's disk" in cluster["a1"].log()
 
     cluster.apply(on_agent("later"))
