@@ -188,7 +188,7 @@ fn spawn_network_tasks(tasks: &AgentTasks, traffic_runtime: &Handle) {
     traffic.spawn("load-balancer-addresses", node_state::announce);
     traffic.spawn("dead-nodes", dead_nodes::detect);
 
-    tasks.spawn("policy-revision", policy_revision::store);
+    tasks.spawn("policy-revision", |agent| policy_revision::store(agent.link.dir(), agent.policy_revision.subscribe()));
     tasks.spawn("probes", probes::run);
     tasks.spawn("firewall", maintain_firewall);
     tasks.spawn("wireguard-keys", encryption::manage_keys);

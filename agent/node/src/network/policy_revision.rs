@@ -4,11 +4,11 @@
 //! traffic that has since been denied. The rules do not wait for the write, so the stored revision lags while the disk
 //! is stalled or full.
 
-use crate::context::Agent;
 use anyhow::Context as _;
 use skiff_daemon::tasks::TaskResult;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use tokio::sync::watch;
 
 fn file(dir: &Path) -> PathBuf {
     dir.join("reached")
@@ -20,12 +20,11 @@ pub fn read(dir: &Path) -> u64 {
 }
 
 /// Stores each new revision.
-pub async fn store(agent: &'static Agent) -> TaskResult {
-    let mut revisions = agent.policy_revision.subscribe();
+pub async fn store(dir: &'static Path, mut revisions: watch::Receiver<Option<u64>>) -> TaskResult {
     loop {
         let revision = *revisions.borrow_and_update();
         if let Some(revision) = revision
-            && let Err(error) = tokio::task::spawn_blocking(move || save(agent.link.dir(), revision)).await?
+            && let Err(error) = tokio::task::spawn_blocking(move || save(dir, revision)).await?
         {
             tracing::warn!("{error:#}");
         }
