@@ -8,6 +8,7 @@ import pytest
 from harness.bench import (
     Cluster,
     Traffic,
+    conditions,
     http_get,
     ingress,
     is_ready,
@@ -85,13 +86,27 @@ def test_a_node_follows_a_deploy_while_its_disk_stalls(bench):
 @pytest.mark.alone
 def test_a_node_that_cannot_start_a_pod_loses_it_and_returns_with_its_disk(bench):
     cluster = Cluster(bench, kind=DiskMachine)
+    cluster.apply(on_agent("earlier"))
+    (earlier,) = cluster.wait_for_pods(1)
+
+    def web_pods():
+        return cluster.pods("web").values()
 
     with cluster["a1"].file_system_frozen():
         cluster.apply(workload("Deployment", "web", web_pod(prefer="a1")))
-        wait_until("a1 has the pod", lambda: [pod["spec"].get("nodeName") for pod in cluster.pods().values()] == ["a1"])
-        wait_until("a spare serves", lambda: any(map(is_ready, cluster.pods().values())), 180)
+        wait_until("a1 has the pod", lambda: [pod["spec"].get("nodeName") for pod in web_pods()] == ["a1"])
+        wait_until("a spare serves", lambda: any(map(is_ready, web_pods())), 180)
         assert "check this node's disk" in cluster["a1"].log()
 
+        # The agent still has its session, but must not report the node or its pods as Ready again.
+        wait_until("a1 is lost", lambda: cluster.events("NodeNotReady"))
+        cluster.kubectl("rollout", "restart", "deployment/web")
+        cluster.kubectl("rollout", "status", "deployment/web")
+        assert [event["count"] for event in cluster.events("NodeNotReady")] == [1]
+        assert conditions(cluster.get("/api/v1/nodes/a1"))["Ready"] == "Unknown"
+        assert not is_ready(cluster.pods()[earlier])
+
     cluster.apply(on_agent("later"))
-    cluster.wait_for_pods(2)
+    cluster.wait_for_pods(3)
+    assert is_ready(cluster.pods()[earlier])
     wait_until("a1 has no problem", lambda: "a1" not in {name for _, name in problems(cluster)})

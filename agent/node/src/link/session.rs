@@ -207,6 +207,7 @@ impl Link {
     /// Sends queued messages for the duration of the session.
     async fn send_loop(self, sender: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
         let mut resend_at = Instant::now() + STATUS_EVERY;
+        let mut is_stalled = self.inner.is_stalled.subscribe();
         loop {
             let messages = self.inner.outbox.lock().take();
             for message in messages {
@@ -214,10 +215,13 @@ impl Link {
                 tokio::time::timeout(SEND_TIMEOUT, sender.send(message)).await??;
             }
 
+            // A stalled node sends no heartbeats, so the leader is right to report it as lost.
+            let may_correct = !*is_stalled.borrow_and_update();
             let correct_at = self.inner.corrections.lock().next;
             tokio::select! {
                 () = self.inner.wake.notified() => {}
-                () = tokio::time::sleep_until(correct_at.unwrap_or(resend_at).into()) => {
+                changed = is_stalled.changed() => changed?,
+                () = tokio::time::sleep_until(correct_at.unwrap_or(resend_at).into()), if may_correct => {
                     resend_at = Instant::now() + STATUS_EVERY;
                     self.inner.corrections.lock().mark_sent(Instant::now());
                     self.inner.outbox.lock().resend_overwritten();
