@@ -20,7 +20,8 @@ pytestmark = pytest.mark.long
 
 BACKUPS, ATTACHES = map(int, os.environ.get("SKIFF_YEAR", "10000,2000").split(","))
 MIB = 1 << 20
-WRITE_ROUNDS = 24
+# An OSD's caches fill during the first 17 or so.
+WRITE_ROUNDS = 30
 ROW = b"PRECIOUS-ROW-16\n"
 INSTALLED = "/var/lib/bin/skiff"
 # Twelve objects in one placement group. By default, Ceph repairs no group with more than five damaged ones.
@@ -259,11 +260,12 @@ def test_an_accelerated_year_leaves_everything_flat(bench):
 @pytest.mark.timeout(2 * 3600)
 def test_an_osds_memory_levels_off(bench):
     """Scattered writes fill the caches and logs sooner than a year of backups. One copy takes a third of the CPU time."""
-    # Ceph frees no snapshot in a pool that lacks copies, so the OSD needs room for all rounds.
-    cluster = small_cluster(bench, size="6Gi")
+    cluster = small_cluster(bench)
     cluster.ceph("ceph", "osd", "crush", "rule", "create-replicated", "one", "node-s1", "osd")
     cluster.ceph("ceph", "osd", "pool", "create", "one", "32", "32", "replicated", "one")
-    cluster.ceph("ceph", "osd", "pool", "set", "one", "min_size", "1")
+    # Ceph frees no snapshot in a pool that lacks copies, and each one that it keeps takes memory.
+    cluster.ceph("ceph", "config", "set", "mon", "mon_allow_pool_size_one", "true")
+    cluster.ceph("ceph", "osd", "pool", "set", "one", "size", "1", "--yes-i-really-mean-it")
     cluster.ceph("rbd", "create", "--size=1G", "--image-feature=layering", "one/image")
     [osd] = ceph_json(cluster, "osd", "ls-tree", "node-s1")
 
