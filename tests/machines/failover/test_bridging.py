@@ -42,13 +42,15 @@ def wait_for_site(bench, address, host="web"):
 @contextmanager
 def no_failed_request(bench, address, host="web", timeout=15):
     """Sends 50 requests a second, none of which waits for another. Yields the bodies of the responses so far."""
-    bodies, failures, seconds, stop = [], [], [], threading.Event()
+    bodies, failures, cut_off, seconds, stop = [], [], [], [], threading.Event()
 
     def request():
         started = time.monotonic()
         try:
             with network_of(bench.pid):
                 bodies.append(http_get(address, host=host, timeout=timeout))
+        except http.client.IncompleteRead as error:
+            cut_off.append(repr(error))
         except (OSError, http.client.HTTPException) as error:
             failures.append(repr(error))
         seconds.append(time.monotonic() - started)
@@ -69,6 +71,8 @@ def no_failed_request(bench, address, host="web", timeout=15):
         sender.join()
     print(f"{host}: {len(failures)} of {len(seconds)} requests failed; the slowest took {max(seconds):.1f} s")
     assert not failures
+    # A pod can exit between the head and the body of a response, and the proxy resumes no response that has begun.
+    assert len(cut_off) <= 1
 
 
 def wait_for_another_pod(bodies):
