@@ -40,7 +40,7 @@ def wait_for_site(bench, address, host="web"):
 
 
 @contextmanager
-def no_failed_request(bench, address, host="web", timeout=15):
+def no_failed_request(bench, address, host="web", timeout=15, cut_off_max=0):
     """Sends 50 requests a second, none of which waits for another. Yields the bodies of the responses so far."""
     bodies, failures, cut_off, seconds, stop = [], [], [], [], threading.Event()
 
@@ -69,10 +69,9 @@ def no_failed_request(bench, address, host="web", timeout=15):
     finally:
         stop.set()
         sender.join()
-    print(f"{host}: {len(failures)} of {len(seconds)} requests failed; the slowest took {max(seconds):.1f} s")
+    print(f"{host}: {len(failures + cut_off)} of {len(seconds)} requests failed; the slowest took {max(seconds):.1f} s")
     assert not failures
-    # A pod can exit between the head and the body of a response, and the proxy resumes no response that has begun.
-    assert len(cut_off) <= 1
+    assert len(cut_off) <= cut_off_max, cut_off
 
 
 def wait_for_another_pod(bodies):
@@ -155,8 +154,9 @@ def test_requests_wait_for_a_machine_that_reboots_under_pinned_pods(bench):
     )
     cluster.wait_for_pods(2)
 
-    with no_failed_request(bench, server.address, timeout=40) as web:
-        with no_failed_request(bench, server.address, "db", timeout=40) as db:
+    # Each pod gets reads until it exits, perhaps between a head and its body. The proxy resumes no such response.
+    with no_failed_request(bench, server.address, timeout=40, cut_off_max=1) as web:
+        with no_failed_request(bench, server.address, "db", timeout=40, cut_off_max=1) as db:
             agent.sh("systemctl reboot", check=False)
             wait_until("it has booted again", lambda: agent.boots == 2)
             before = len(web), len(db)
