@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import re
 from pathlib import Path
 
@@ -57,13 +56,20 @@ def boot(bench, name, program):
         vm.power_off()
 
 
+def rust_test_program(name):
+    """Cargo does not promise where it puts a test program, so this reads the list that tests/run saves."""
+    listing = Path(BINARY).parents[1] / "nextest/binaries.json"
+    if not listing.exists():
+        pytest.fail(f"this test needs {listing}: start it with tests/run --long", pytrace=False)
+
+    programs = json.loads(listing.read_text())["rust-binaries"].values()
+    [path] = [program["binary-path"] for program in programs if program["binary-name"] == name]
+    return path
+
+
 @pytest.mark.parametrize("name", ["containers", "pods"])
 def test_rust_tests(bench, name):
-    built = [path for path in Path(BINARY).parent.glob(f"deps/{name}-*") if not path.suffix]
-    if not built:
-        pytest.fail(f"this test needs the test program: cargo test --workspace --test {name} --no-run", pytrace=False)
-
-    with boot(bench, name, max(built, key=os.path.getmtime)) as vm:
+    with boot(bench, name, rust_test_program(name)) as vm:
         # /tmp is in memory on Debian 13.
         command = f"TMPDIR=/var/tmp /opt/{name} --include-ignored --test-threads 2"
         vm.sh(f"(set +e; {command}; touch /run/exited) >/run/output 2>&1 </dev/null &")
