@@ -24,8 +24,9 @@ fn exec_and_kill_reach_nested_cgroups() -> Result<(), Failed> {
         spec.security.privileged = true;
         pod.start_container(spec).await?;
 
+        // Like the entrypoint of docker:dind, this moves every listed process. The exec's supervisor is one of them.
         let nest = "set -e; cd /sys/fs/cgroup
-            nest() { mkdir -p $1/a/b; echo 1 >$1/a/b/cgroup.procs; echo 0 >$1/a/b/cgroup.procs; }
+            nest() { mkdir -p $1/a/b; while read pid; do echo $pid >$1/a/b/cgroup.procs; done <$1/cgroup.procs; }
             if [ -e cgroup.procs ]; then nest .; echo +memory +cpu +pids >cgroup.subtree_control
             else for d in *; do nest $d; done; fi";
         equal(fixture.exec(&pod, "c", nest).await?.0, 0)?;
