@@ -234,6 +234,14 @@ impl Cgroup {
         }
     }
 
+    /// On v2, opens the process list, so that a process without access to the path can move others here.
+    pub(crate) fn open_v2_processes(&self) -> Result<Option<fs::File>> {
+        let Some(dir) = self.find("") else { return Ok(None) };
+
+        let path = dir.join("cgroup.procs");
+        fs::OpenOptions::new().write(true).open(&path).map(Some).context(on("open", &path))
+    }
+
     /// PIDs in this cgroup and below it, in the caller's PID namespace (others show as 0 and are omitted).
     pub fn pids(&self) -> Vec<i32> {
         let Some((_, root)) = self.dirs.iter().find(|(_, dir)| dir.exists()) else { return Vec::new() };

@@ -2,9 +2,10 @@
 
 use super::channel::{channel, fork_into};
 use super::container::Container;
+use super::record::HelperConfig;
 use super::user_namespace::UserNamespace;
 use super::{init, supervisor};
-use crate::spec::{ExecSpec, PodSpec};
+use crate::spec::ExecSpec;
 use crate::sys;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -24,11 +25,15 @@ impl Exec {
     pub fn start(
         spec: &ExecSpec,
         container: &Container,
-        pod: &PodSpec,
+        config: &HelperConfig,
         users: Option<&UserNamespace>,
         stdio: init::Stdio,
         connection: u64,
     ) -> io::Result<Exec> {
+        let pod = &config.spec;
+        let may_nest = supervisor::may_nest_cgroups(&container.request.spec.security, users.is_some());
+        let outside = if may_nest { config.helper_cgroup.open_v2_processes().map_err(io::Error::other)? } else { None };
+
         let (parent_end, child_end) = channel()?;
         let has_own_pids = !pod.host_pid;
         let pid = fork_into(has_own_pids.then_some(container.state.pid), 0)?;
@@ -41,7 +46,8 @@ impl Exec {
             }
 
             let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
-            let fork = |()| supervisor::fork_program(&child_end).map_err(|error| format!("start a process: {error}"));
+            let fork =
+                |()| supervisor::fork_program(&child_end, outside).map_err(|error| format!("start a process: {error}"));
             let error = match init::join(request, container.state.pid).and_then(enter).and_then(fork) {
                 Ok(()) => {
                     let Err(error) =

@@ -322,7 +322,7 @@ impl Server {
 
         let container = self.containers.iter().find(|container| container.state.id == spec.container);
         if let Some(container) = container {
-            let exec = Exec::start(spec, container, &self.config.spec, self.sandbox.users.as_ref(), stdio, id)
+            let exec = Exec::start(spec, container, &self.config, self.sandbox.users.as_ref(), stdio, id)
                 .map_err(|error| format!("exec: {error}"))?;
             self.execs.insert(exec.pid, exec);
         }

@@ -5,16 +5,18 @@
 //! backend, and restarts all sessions. Most other programs never reap it. The helper cannot adopt these processes
 //! itself, because a subreaper must be in their PID namespace (PR_SET_CHILD_SUBREAPER in prctl(2)).
 
+use super::identity;
+use crate::spec::Security;
 use crate::sys;
 use caps::{CapSet, Capability};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::{Pid, getppid, getsid, setsid};
+use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::process::ExitStatusExt as _;
 
@@ -23,16 +25,32 @@ pub const KILL_REQUEST: Signal = Signal::SIGTERM;
 /// Maximum number of scans of a session for newly forked processes.
 const KILL_ROUNDS_MAX: usize = 16;
 
+/// Whether a container may create cgroups below its own, as container runtimes do. Its supervisors then leave its
+/// cgroup, because v2 enables controllers for the children of a cgroup only while it has no process.
+///
+/// In other containers they must stay. A process that traced one would escape the limits and the device filter, which
+/// these capabilities already allow.
+pub fn may_nest_cgroups(security: &Security, has_user_namespace: bool) -> bool {
+    !has_user_namespace && identity::capabilities(security).is_ok_and(|set| set.contains(&Capability::CAP_SYS_ADMIN))
+}
+
 /// Forks, and returns in the child, which leads a new session. The parent stays as its supervisor, and exits with its
-/// exit code.
-pub fn fork_program(channel: &OwnedFd) -> io::Result<()> {
+/// exit code. If `outside` is the process list of a cgroup, the supervisor is in that cgroup before the child returns.
+pub fn fork_program(channel: &OwnedFd, outside: Option<fs::File>) -> io::Result<()> {
     SigSet::all().thread_block()?;
     let signals = SigSet::from_iter([Signal::SIGCHLD, KILL_REQUEST]);
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC)?;
     prctl::set_child_subreaper(true)?;
 
+    let supervisor = getpid();
     let program = sys::clone(0)?;
     if program == 0 {
+        if let Some(mut processes) = outside {
+            // Kernels without the fix of CVE-2021-4197 may refuse a move out of the caller's cgroup namespace. Only a
+            // program that enables controllers would notice, so the others still run.
+            let _ = processes.write_all(supervisor.to_string().as_bytes());
+        }
+
         setsid()?;
         return Ok(());
     }
@@ -118,4 +136,28 @@ fn visible_processes() -> impl Iterator<Item = Pid> {
 fn reap_until_none_is_left() {
     // SAFETY: a null status is allowed.
     while unsafe { libc::wait(std::ptr::null_mut()) } > 0 || Errno::last() == Errno::EINTR {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_container_that_administers_the_host_may_nest_cgroups() {
+        let privileged = Security { privileged: true, ..Security::default() };
+        let adding = |name: &str| Security { add_capabilities: vec![name.into()], ..Security::default() };
+
+        for (security, has_user_namespace, expected) in [
+            (Security::default(), false, false),
+            (adding("SYS_PTRACE"), false, false),
+            (Security { drop_capabilities: vec!["SYS_ADMIN".into()], ..adding("ALL") }, false, false),
+            (adding("SYS_ADMIN"), true, false),
+            (privileged.clone(), true, false),
+            (adding("SYS_ADMIN"), false, true),
+            (adding("ALL"), false, true),
+            (privileged, false, true),
+        ] {
+            assert_eq!(may_nest_cgroups(&security, has_user_namespace), expected, "{security:?} {has_user_namespace}");
+        }
+    }
 }

@@ -11,6 +11,7 @@ pub const TESTS: &[Test] = &[
         "processes::an_abandoned_exec_leaves_the_first_process_no_child",
         an_abandoned_exec_leaves_the_first_process_no_child,
     ),
+    ("processes::an_exec_stays_in_its_containers_cgroup", an_exec_stays_in_its_containers_cgroup),
     ("processes::an_oom_kill_spares_other_containers", an_oom_kill_spares_other_containers),
     ("processes::death_by_a_real_time_signal_is_reported", death_by_a_real_time_signal_is_reported),
     ("processes::the_terminal_is_the_console", the_terminal_is_the_console),
@@ -24,9 +25,8 @@ fn exec_and_kill_reach_nested_cgroups() -> Result<(), Failed> {
         spec.security.privileged = true;
         pod.start_container(spec).await?;
 
-        // Like the entrypoint of docker:dind, this moves every listed process. The exec's supervisor is one of them.
         let nest = "set -e; cd /sys/fs/cgroup
-            nest() { mkdir -p $1/a/b; while read pid; do echo $pid >$1/a/b/cgroup.procs; done <$1/cgroup.procs; }
+            nest() { mkdir -p $1/a/b; echo 1 >$1/a/b/cgroup.procs; echo 0 >$1/a/b/cgroup.procs; }
             if [ -e cgroup.procs ]; then nest .; echo +memory +cpu +pids >cgroup.subtree_control
             else for d in *; do nest $d; done; fi";
         equal(fixture.exec(&pod, "c", nest).await?.0, 0)?;
@@ -55,10 +55,16 @@ fn exec_has_the_containers_limits() -> Result<(), Failed> {
 
 /// The first process reaps nothing, so each process that it adopted would stay in `/proc`.
 fn an_abandoned_exec_leaves_the_first_process_no_child() -> Result<(), Failed> {
+    // On cgroup v2, a privileged container's supervisors are outside its cgroup.
+    [false, true].into_iter().try_for_each(abandon_execs)
+}
+
+fn abandon_execs(is_privileged: bool) -> Result<(), Failed> {
     with_fixture(async |fixture| {
         let pod = fixture.pod("orphans").await?;
         let mut spec = fixture.container("c", "exec sleep 1000");
         spec.security.user = "web".into();
+        spec.security.privileged = is_privileged;
         pod.start_container(spec).await?;
         let processes = async || Ok::<_, Failed>(fixture.exec(&pod, "c", "cat /proc/[0-9]*/comm; true").await?.1);
 
@@ -81,6 +87,32 @@ fn an_abandoned_exec_leaves_the_first_process_no_child() -> Result<(), Failed> {
         equal(fixture.exec(&pod, "c", "test -e /tmp/continued").await?.0, 1)?;
         equal(fixture.exec(&pod, "c", "kill -9 $$").await?.0, 137)?;
         Ok(pod.delete().await?)
+    })
+}
+
+/// Only its supervisor may be outside, and that ends with the container too.
+fn an_exec_stays_in_its_containers_cgroup() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
+        let script = r#"own=$(cat /proc/self/cgroup)
+            for pid in $CONTAINER $PPID; do [ "$(cat /proc/$pid/cgroup)" = "$own" ] && echo same || echo other; done"#;
+
+        for (id, host_pid, is_privileged) in [("plain", false, false), ("own", false, true), ("host", true, true)] {
+            let pod = fixture.runtime.create_pod(PodSpec { id: id.into(), host_pid, ..PodSpec::default() }).await?;
+            let mut spec = fixture.container("c", "exec sleep 1000");
+            spec.security.privileged = is_privileged;
+            let host_side_pid = pod.start_container(spec).await?;
+
+            let script = format!("CONTAINER={}; {script}", if host_pid { host_side_pid } else { 1 });
+            let expected = if is_privileged && fixture.runtime.is_unified() { "same\nother\n" } else { "same\nsame\n" };
+            equal((id, fixture.exec(&pod, "c", &script).await?.1.as_str()), (id, expected))?;
+
+            let args = ["sleep", "1000"].map(str::to_owned).to_vec();
+            let mut session = pod.exec(ExecSpec { container: "c".into(), args, ..ExecSpec::default() }, false).await?;
+            pod.signal("c", libc::SIGKILL, false).await?;
+            equal((id, session.wait().await?), (id, 137))?;
+            pod.delete().await?;
+        }
+        Ok(())
     })
 }
 
