@@ -27,7 +27,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 /// Keepalive interval and timeout. A partitioned server is detected within twice this time.
 pub const FAST_KEEPALIVE: Duration = Duration::from_secs(1);
-/// Keepalive for CLI commands, which should wait for an overloaded host instead of failing.
+/// Keepalive for CLI commands and long streams, which should wait for an overloaded host instead of failing.
 pub const SLOW_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Creates a channel that connects to `addr` (`host:port`) on first use.

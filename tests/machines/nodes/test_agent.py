@@ -1,10 +1,12 @@
 """How agents and servers find each other, and what they survive on their hosts: NAT, DHCP, power cuts, restores."""
 
+import io
 import json
 import os
 import re
 import shutil
 import signal
+import tarfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,6 +25,7 @@ from harness.bench import (
     wait_until,
     web_pod,
     workload,
+    write_image,
 )
 
 
@@ -136,6 +139,61 @@ def test_a_command_outlasts_a_pause_of_the_network(cluster):
         assert command.result().stdout == "finished\n"
 
     cluster.kubectl("delete", "pod", "shell")
+
+
+def pause_a_download(bench, machine, start):
+    """Slows the machine's link, and cuts it for longer than the fast keepalive once `start` has begun a download."""
+
+    def sent_bytes():
+        return json.loads(bench.sh(f"tc -s -j qdisc show dev {machine.name}").stdout)[0]["bytes"]
+
+    bench.sh(f"tc qdisc add dev {machine.name} root tbf rate 1mbit burst 32k latency 20ms")
+    try:
+        start()
+        wait_until("the download has begun", lambda: sent_bytes() > 200_000)
+        with machine.partitioned():
+            time.sleep(4)
+    finally:
+        bench.sh(f"tc qdisc del dev {machine.name} root")
+
+
+def large_image(bench):
+    """The archive of large:test, whose layer no machine has yet."""
+    with tarfile.open(bench.image()) as archive:
+        layer = io.BytesIO(archive.extractfile("layer.tar").read())
+    with tarfile.open(fileobj=layer, mode="a") as tar:
+        entry = tarfile.TarInfo("noise")
+        entry.size = 4 << 20
+        tar.addfile(entry, io.BytesIO(os.urandom(entry.size)))
+
+    write_image(bench.dir / "large.tar", "large:test", layer.getvalue())
+    return bench.dir / "large.tar"
+
+
+def test_the_download_of_an_image_outlasts_a_pause_of_the_network(cluster):
+    cluster["s1"].skiff("image", "import", large_image(cluster.bench))
+    large = pod("large", "a1")
+    large["spec"]["containers"][0]["image"] = "large:test"
+
+    pause_a_download(cluster.bench, cluster["a1"], lambda: cluster.apply(large))
+
+    cluster.wait_for_pods(1, "large")
+    assert "failed to fetch an image" not in cluster["a1"].log()
+    cluster.kubectl("delete", "pod", "large")
+
+
+@pytest.mark.long
+def test_a_servers_copy_of_an_image_outlasts_a_pause_of_the_network(bench):
+    s1, s2 = Cluster(bench, servers=2, agents=0).servers
+    archive = large_image(bench)
+
+    with ThreadPoolExecutor() as pool:
+        imports = []
+        pause_a_download(bench, s2, lambda: imports.append(pool.submit(s1.skiff, "image", "import", archive)))
+        imports[0].result()
+
+    wait_until("s2 has the layer", lambda: s2.sh("find /var/lib/skiff -path '*/blobs/*' -size +4M").stdout)
+    assert "fetching the image" not in s2.log()
 
 
 def test_a_hook_ends_with_a_container_that_exits_as_it_starts(cluster):

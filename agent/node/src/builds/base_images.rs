@@ -79,7 +79,7 @@ async fn find_in_cluster(
     let mut patience = LOOKUP_TIMEOUT;
     while let Ok(Some((address, response))) = tokio::time::timeout(patience, lookups.next()).await {
         match response.map(|list| list.into_inner().images.pop()) {
-            Ok(Some(record)) => return Ok(Some((agent.link.channel(&address)?, record))),
+            Ok(Some(record)) => return Ok(Some((agent.link.patient_channel(&address)?, record))),
             Ok(None) => {
                 outcome = Ok(None);
                 patience = SLOW_SERVER_WAIT;

@@ -53,7 +53,7 @@ impl Link {
         let is_only_server = servers.borrow().len() == 1;
         let channel = if is_only_server { self.quiet_channel(addr, Weak::new()) } else { self.channel(addr) }?;
         // It connects at its first use.
-        let patient_channel = self.channel_with(addr, grpc::SLOW_KEEPALIVE, Weak::new())?;
+        let patient_channel = self.patient_channel(addr)?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
         self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
         self.inner.connection_changes.send_replace(());

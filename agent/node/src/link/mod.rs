@@ -289,6 +289,11 @@ impl Link {
         self.observed_channel(addr, Weak::new())
     }
 
+    /// For a stream that must survive a pause of either machine or the network. It is slow to notice a lost server.
+    pub fn patient_channel(&self, addr: &str) -> anyhow::Result<Channel> {
+        self.channel_with(addr, grpc::SLOW_KEEPALIVE, Weak::new())
+    }
+
     fn observed_channel(&self, addr: &str, observer: Weak<round_trip::ObservedSocket>) -> anyhow::Result<Channel> {
         let keepalive = grpc::FAST_KEEPALIVE + self.inner.round_trips.allowance(addr) / 2;
         self.channel_with(addr, keepalive, observer)

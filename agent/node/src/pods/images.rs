@@ -217,7 +217,7 @@ async fn from_cluster(
     let mut outcome = ClusterFetch::NotFound;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
-        let Ok(Some(mut stored)) = lookup(channel.clone(), namespace, image).await else { continue };
+        let Ok(Some(mut stored)) = lookup(channel, namespace, image).await else { continue };
         if local_id.as_ref() == Some(&stored.digest) {
             return ClusterFetch::UpToDate;
         }
@@ -226,6 +226,8 @@ async fn from_cluster(
         let is_cached = store.resolve(image).is_some_and(|local| local.id.as_str() == stored.digest);
         stored.is_private |= is_cached && stored.namespace == namespace;
 
+        // An interrupted download starts over, so a busy machine would never finish one on the lookup's channel.
+        let Ok(channel) = link.patient_channel(&addr) else { continue };
         let Err(error) = transfer::fetch_unpacked(store, channel, &stored, &ProgressMeter::new(&report)).await else {
             return ClusterFetch::Fetched;
         };

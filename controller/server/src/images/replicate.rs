@@ -14,7 +14,7 @@ use skiff_proto::fleet as pb;
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::ImageName;
 use skiff_runtime::image::{Digest, GcStats};
-use skiff_store::{KeyRange, WatchRequest, Watcher};
+use skiff_store::{KeyRange, Member, WatchRequest, Watcher};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -143,15 +143,20 @@ async fn fetch(server: &Arc<Images>, record: &pb::ImageRecord) -> bool {
         return false;
     }
 
-    for (peer, channel) in others(server) {
-        let Ok(Some(remote)) = lookup_on(channel.clone(), &record.reference).await else { continue };
+    for peer in other_members(server) {
+        let Some(channel) = connect(server, &peer, grpc::FAST_KEEPALIVE) else { continue };
+        let Ok(Some(remote)) = lookup_on(channel, &record.reference).await else { continue };
         if remote.manifest != record.manifest {
             continue;
         }
+
+        // The download must survive a pause of either server or the network.
+        let Some(channel) = connect(server, &peer, grpc::SLOW_KEEPALIVE) else { continue };
         match transfer::fetch_packed(&server.images.store, channel, &remote, None).await {
             Ok(_) => return true,
             Err(error) => {
-                tracing::warn!(server = peer, "fetching the image {} from another server: {error:#}", record.reference)
+                let image = &record.reference;
+                tracing::warn!(server = peer.name, "fetching the image {image} from another server: {error:#}")
             }
         }
     }
@@ -173,17 +178,19 @@ pub(super) async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb:
 }
 
 pub(super) fn others(server: &Arc<Images>) -> Vec<(String, Channel)> {
-    let members = server
-        .store
-        .members()
-        .into_iter()
-        .filter(|member| member.id != server.store.id() && !member.client_addr.is_empty());
+    let with_channel = |member: Member| connect(server, &member, grpc::FAST_KEEPALIVE).map(|to| (member.name, to));
+    other_members(server).into_iter().filter_map(with_channel).collect()
+}
+
+fn other_members(server: &Images) -> Vec<Member> {
+    let mut members = server.store.members();
+    members.retain(|member| member.id != server.store.id() && !member.client_addr.is_empty());
     members
-        .filter_map(|member| {
-            let channel = grpc::with_trust(&member.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok()?;
-            Some((member.name, channel))
-        })
-        .collect()
+}
+
+fn connect(server: &Images, member: &Member, keepalive: Duration) -> Option<Channel> {
+    let tls = skiff_identity::client_with(server.cluster_ca.trust(), Some(&server.own)).ok()?;
+    grpc::with_tls(&member.client_addr, tls, keepalive).ok()
 }
 
 /// Waits until all reachable servers have these images.
