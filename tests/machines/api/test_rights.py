@@ -295,6 +295,8 @@ def test_every_cluster_command_has_a_row():
     assert [name for name in listed if not any(f"{row.command} ".startswith(f"{name} ") for row in TABLE)] == []
 
 
+# It runs every command once for each role, which takes minutes beside other tests.
+@pytest.mark.timeout(900)
 def test_each_command_follows_the_users_role(users, issuer):
     serve = "sh -c 'echo up >index.html; exec httpd -f'"
     app = {"image": IMAGE, "command": serve, "ports": ["8088:80"], "stop_signal": "SIGKILL"}
